@@ -76,7 +76,7 @@ class ContainerInvariants:
             match change.old, change.new:
                 case api.Node() as node, None:
                     self._drained_or_removed.add(node.id)
-                case _, api.Node() as node if node.spec.availability == api.NODE_AVAILABILITY_DRAIN:
+                case api.Node() as old, api.Node() as node if _is_given_up(old, node):
                     self._drained_or_removed.add(node.id)
                 case _:
                     pass
@@ -106,6 +106,11 @@ class ContainerInvariants:
         if is_terminal(task) or is_ready or not container.run.networks:
             return False
         return any(not domain.skips_checks for domain in self._mirror.spec_of(task).domains)
+
+
+def _is_given_up(old: api.Node, new: api.Node) -> bool:
+    is_drained = old.spec.availability != new.spec.availability == api.NODE_AVAILABILITY_DRAIN
+    return is_drained and old.status.state == api.NODE_STATE_DOWN
 
 
 def _is_true(task: api.Task, container: Container) -> bool:

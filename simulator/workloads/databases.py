@@ -42,6 +42,7 @@ class DatabaseUser:
             self._deploy_again,
             self._deploy_again,
             self._scale_to_zero,
+            self._create_remote_again,
             self._start_backups,
             self._create_stray_volume,
             client.abandon_some_volume,
@@ -68,6 +69,12 @@ class DatabaseUser:
             if self._rng.random() < 0.6 and not self._client.busy:
                 self._name = f"db-{self._cluster.new_number()}"
             yield from self._client.create_service(_new_spec(self._name))
+
+    def _create_remote_again(self) -> control.Steps:
+        spec = _new_remote_spec()
+        removed = yield from self._client.remove_named(spec.annotations.name)
+        if isinstance(removed, control.Done):
+            yield from self._client.create_service(spec)
 
     def _scale_to_zero(self) -> control.Steps:
         yield from self._client.scale_named(self._name, 0)

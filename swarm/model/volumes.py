@@ -77,6 +77,28 @@ def is_remote_volume(mount: api.Mount) -> bool:
     return mount.type == api.MOUNT_TYPE_VOLUME and (has_driver or is_served)
 
 
+def find_shared_places(spec: api.ServiceSpec) -> dict[str, str]:
+    """Return the lasting files that the spec writes to, and that several nodes may reach.
+
+    A key identifies the files, and may have placeholders. Its value is the volume's name or path.
+    """
+    places: dict[str, str] = {}
+    for mount in (one for one in spec.task.container.mounts if not one.read_only):
+        if mount.type == api.MOUNT_TYPE_BIND:
+            key = source = clean_path(mount.source)
+            is_shared = not (is_system_path(source) or is_scratch_path(source))
+        else:
+            source, options = mount.source, mount.volume_options
+            is_shared = is_named_volume(mount) and is_remote_volume(mount)
+            # Two volumes can name one export.
+            is_export = "device" in options and "{{" not in source
+            key = f"{options.get('o', '')} {options['device']}" if is_export else source
+            key += f" {mount.volume_subpath}"
+        if is_shared and ".Task.ID" not in key:
+            places[key] = source
+    return places
+
+
 def is_anonymous_name(name: str) -> bool:
     """Return True for a name from `anonymous_name`."""
     return bool(_ANONYMOUS_NAME.fullmatch(name))

@@ -474,6 +474,7 @@ class Node(_message.Message):
     QUARANTINE_FIELD_NUMBER: _builtins.int
     NUMBER_FIELD_NUMBER: _builtins.int
     REPORTED_INCARNATION_FIELD_NUMBER: _builtins.int
+    CONFIRMED_OUTAGE_NS_FIELD_NUMBER: _builtins.int
     id: _builtins.str
     """25 characters of base36, from the digest of the node's public key, which never changes."""
     role: Global___NodeRole.ValueType
@@ -484,6 +485,10 @@ class Node(_message.Message):
     """A unique number from 1 to 32767. The addresses of the node's router are derived from it."""
     reported_incarnation: _builtins.int
     """The incarnation in which the leader has read the node's first DataReport. It believes no other."""
+    confirmed_outage_ns: _builtins.int
+    """The `status.changed_at_ns` of the last outage during which a user began a drain. That is the
+    user's word that the machine is off.
+    """
     @_builtins.property
     def meta(self) -> _types_pb2.Meta: ...
     @_builtins.property
@@ -509,10 +514,11 @@ class Node(_message.Message):
         quarantine: _types_pb2.Quarantine | None = ...,
         number: _builtins.int = ...,
         reported_incarnation: _builtins.int | None = ...,
+        confirmed_outage_ns: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation", "description", b"description", "meta", b"meta", "quarantine", b"quarantine", "reported_incarnation", b"reported_incarnation", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation", "certificate_pem", b"certificate_pem", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "reported_incarnation", b"reported_incarnation", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation", "certificate_pem", b"certificate_pem", "confirmed_outage_ns", b"confirmed_outage_ns", "description", b"description", "id", b"id", "meta", b"meta", "number", b"number", "quarantine", b"quarantine", "reported_incarnation", b"reported_incarnation", "role", b"role", "spec", b"spec", "status", b"status"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__reported_incarnation: _TypeAlias = _typing.Literal["reported_incarnation"]  # noqa: Y015
     _WhichOneofArgType__reported_incarnation: _TypeAlias = _typing.Literal["_reported_incarnation", b"_reported_incarnation"]  # noqa: Y015

@@ -9,6 +9,7 @@ from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.allocator.revision import next_revision
 from swarm.manager.core.consensus.raft import Role, Status
 from swarm.manager.core.controlapi.services import service as validate
+from swarm.manager.core.datasets.sole_writers import record_switch_off
 from swarm.manager.core.leader.reconciler import Budget, Reconciler, ReconcilerOutput
 from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, must_wait
 from swarm.manager.core.quarantine import Failure
@@ -193,7 +194,12 @@ class SmallCluster:
         self.propose(lambda draft: draft.replace(node))
 
     def set_availability(self, name: str, availability) -> None:
-        self.change_node(name, lambda node: setattr(node.spec, "availability", availability))
+        def change(node: api.Node) -> None:
+            spec = copy_with(node.spec, availability=availability)
+            record_switch_off(node, spec)
+            node.spec.CopyFrom(spec)
+
+        self.change_node(name, change)
 
     def remove_node(self, name: str) -> None:
         self.silent.discard(name)

@@ -16,6 +16,7 @@ from swarm.manager.core.cluster.ca_rotation import CaRotation
 from swarm.manager.core.cluster.feature_level import FeatureLevel
 from swarm.manager.core.cluster.roles import Membership, ProposeConfChange, TransferLeadership
 from swarm.manager.core.consensus.raft import Status
+from swarm.manager.core.datasets.sole_writers import list_next_writers
 from swarm.manager.core.dispatcher.liveness import Liveness
 from swarm.manager.core.dispatcher.node_rows import NodeRows
 from swarm.manager.core.leader.data_rollbacks import DataRollbacks
@@ -66,7 +67,7 @@ from swarm.model.cluster.scale import Scale
 from swarm.model.limits import DEREGISTRATIONS_PER_NODE, DESCRIPTIONS_PER_NODE
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.sites import Visit
-from swarm.model.services.tasks import SlotKey, is_terminal, slot_key
+from swarm.model.services.tasks import SlotKey, is_desired_running, is_terminal, slot_key
 from swarm.model.services.updates import in_progress
 from swarm.model.snapshots import holds_release
 from swarm.model.time.durations import NS_PER_SECOND
@@ -466,6 +467,7 @@ class Reconciler:
         self._scheduler.task_removed(task)
         self._work_queue.cancel_wait(task.id)
         self._work_queue.add_slot(slot_key(task))
+        self._queue_next_writers(task, view)
         self._mark_prunable(task, view)
         self._queue_dependents(task.service_name)
 
@@ -486,6 +488,7 @@ class Reconciler:
             if is_terminal(new):
                 self._scheduler.nodes.record_failure(new)
                 self._work_queue.cancel_wait(new.id)
+                self._queue_next_writers(new, view)
             self._work_queue.add_slot(slot_key(new))
             self._queue_dependents(new.service_name)
         elif old.status.state != new.status.state == new.desired_state == api.TASK_STATE_READY:
@@ -568,10 +571,17 @@ class Reconciler:
     def _queue_dependents(self, service_name: str) -> None:
         self._maybe_ready.update(dict.fromkeys(self._dependents.ids_with(service_name)))
 
+    def _queue_next_writers(self, task: api.Task, view: View) -> None:
+        with self._quarantine.guard(api.TABLE_SERVICE, task.service_id):
+            for key in list_next_writers(view, task):
+                self._work_queue.add_slot(key)
+
     def _queue_node_slots(self, node_id: str, view: View) -> None:
         """Queue a check of every replica on the node, including one for each global service."""
         for task in view.tasks_of_node(node_id):
             self._work_queue.add_slot(slot_key(task))
+            if not is_desired_running(task):
+                self._queue_next_writers(task, view)
         for service_id in self._global_services:
             self._work_queue.add_slot(slot_on(service_id, node_id))
 

@@ -124,11 +124,17 @@ def never_assigned(task: api.Task) -> bool:
     return task.status.state < api.TASK_STATE_ASSIGNED
 
 
+def _is_abandoned(ctx: PassContext, task: api.Task) -> bool:
+    """Return True if the task's node is lost, and no other task must wait for its end."""
+    is_lost = node_rules.is_lost(ctx.node_of(task), ctx.now_ns)
+    return is_lost and not sole_writers.may_still_write(ctx.draft, task)
+
+
 def stop_task(ctx: PassContext, task: api.Task) -> None:
     """Shut down a task and keep it as history. An unassigned task is deleted instead."""
     if never_assigned(task):
         ctx.delete_task(task)
-    elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
+    elif not is_terminal(task) and _is_abandoned(ctx, task):
         ctx.orphan_task(task)
     elif is_desired_running(task) and is_terminal(task):
         ctx.set_desired(task, api.TASK_STATE_SHUTDOWN)
@@ -145,11 +151,7 @@ def stop_tasks(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
 
 def remove_task(ctx: PassContext, task: api.Task) -> None:
     """Delete a task, or mark it for deletion if its agent has to stop it first."""
-    if (
-        is_terminal(task)
-        or never_assigned(task)
-        or node_rules.is_lost(ctx.node_of(task), ctx.now_ns)
-    ):
+    if is_terminal(task) or never_assigned(task) or _is_abandoned(ctx, task):
         ctx.delete_task(task)
     elif task.desired_state != api.TASK_STATE_REMOVE:
         ctx.set_desired(task, api.TASK_STATE_REMOVE)
@@ -167,7 +169,7 @@ def clean_up_stopped(ctx: PassContext, tasks: Sequence[api.Task]) -> None:
             continue
         if task.desired_state == api.TASK_STATE_REMOVE or never_assigned(task):
             remove_task(ctx, task)
-        elif not is_terminal(task) and node_rules.is_lost(ctx.node_of(task), ctx.now_ns):
+        elif not is_terminal(task) and _is_abandoned(ctx, task):
             ctx.orphan_task(task)
 
 
@@ -266,7 +268,7 @@ def replace_task(
         if old.revision == ctx.target_revision(key):
             restarts, streak = list(old.restarts_at_ns), restart.streak_of(old, ctx.now_ns)
             by_update = by_update or (old.by_update and is_yet_to_start(old))
-    ready = start_first or may_start(ctx, tasks_of(ctx, key))
+    ready = start_first or _is_free(ctx, key)
     state = api.TASK_STATE_RUNNING if ready else api.TASK_STATE_READY
     replaces = old.replaces if old is not None else ""
     ctx.create_task(service, key, state, 0, restarts, by_update, replaces, streak)
@@ -411,7 +413,7 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
         streak = restart.streak_of(old, ctx.now_ns)
     delay = ctx.restart_delay_ns(service, old, streak.failures)
     state, at_ns = api.TASK_STATE_RUNNING, 0
-    if delay or not may_start(ctx, tasks_of(ctx, key)):
+    if delay or not _is_free(ctx, key):
         state, at_ns = api.TASK_STATE_READY, time_after(ctx.now_ns, delay)
         ctx.work_queue.wake_at(key, at_ns)
     ctx.create_task(service, key, state, at_ns, restarts, by_update, old.replaces, streak)
@@ -430,7 +432,7 @@ def start_if_due(ctx: PassContext, service: api.Service, key: SlotKey, current: 
     ):
         replace_task(ctx, service, key, current)
         return
-    free_at_ns = _free_at_ns(ctx, tasks)
+    free_at_ns = math.inf if _has_former_writer(ctx, key) else _free_at_ns(ctx, tasks)
     if _is_delayed(ctx, current):
         ctx.work_queue.wake_at(key, current.start_after_ns)
     elif free_at_ns <= ctx.now_ns:
@@ -454,6 +456,15 @@ def _is_delayed(ctx: PassContext, task: api.Task) -> bool:
 def may_start(ctx: PassContext, tasks: Sequence[api.Task]) -> bool:
     """Return True if none of the replica's tasks is outgoing or still shutting down."""
     return _free_at_ns(ctx, tasks) <= ctx.now_ns
+
+
+def _is_free(ctx: PassContext, key: SlotKey) -> bool:
+    return may_start(ctx, tasks_of(ctx, key)) and not _has_former_writer(ctx, key)
+
+
+def _has_former_writer(ctx: PassContext, key: SlotKey) -> bool:
+    writers = sole_writers.list_former_writers(ctx.draft, key, ctx.target_revision(key))
+    return next(writers, None) is not None
 
 
 def _free_at_ns(ctx: PassContext, tasks: Sequence[api.Task]) -> float:

@@ -27,7 +27,7 @@ from swarm.model.services.updates import awaited_to_complete, reserved_ports
 from swarm.model.snapshots import holds_release
 from swarm.model.stacks.project_files import list_files_images
 from swarm.model.stacks.stacks import stack_of
-from swarm.model.volumes import is_local_volume
+from swarm.model.volumes import find_shared_places, is_local_volume
 
 StoreObject = (
     api.Cluster
@@ -235,6 +235,10 @@ def by_mounted_volume(revision: api.ServiceRevision) -> list[str]:
     return [mount.source for mount in revision.spec.task.container.mounts if is_local_volume(mount)]
 
 
+def by_shared_place(revision: api.ServiceRevision) -> list[str]:
+    return list(find_shared_places(revision.spec))
+
+
 def by_public_name(revision: api.ServiceRevision) -> list[tuple[str, str]]:
     """Index a revision under (network id, name) for each name that other stacks get."""
     return [
@@ -372,6 +376,7 @@ KINDS: Sequence[Kind[Any]] = (
             by_image,
             by_awaited_service,
             by_mounted_volume,
+            by_shared_place,
             by_public_name,
             by_host,
             by_labelled_host,

@@ -8,7 +8,7 @@ from swarm.manager.core.allocator.addresses import pick_node_number
 from swarm.manager.core.cluster.ca_rotation import manager_ids
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.annotations import check_labels
-from swarm.manager.core.datasets import generations, rows, standbys
+from swarm.manager.core.datasets import generations, rows, sole_writers, standbys
 from swarm.manager.core.datasets.coverage import advise_on_loss, has_backup
 from swarm.manager.core.store import View, precondition
 from swarm.manager.core.store.objects import deletion_of, hostname_of, replacement_of
@@ -78,6 +78,7 @@ def update(
     if node.spec.role == api.NODE_ROLE_MANAGER and spec.role == api.NODE_ROLE_WORKER:
         preconditions = _check_demotion(view, node, reachable_raft_ids)
     changed = copy_with(node)
+    sole_writers.record_switch_off(changed, spec)
     changed.spec.CopyFrom(spec)
     if spec.availability != api.NODE_AVAILABILITY_DRAIN:
         changed.spec.ClearField("drain")

@@ -9,6 +9,7 @@ from __future__ import annotations
 from collections.abc import Iterator
 
 from swarm import api
+from swarm.manager.core.datasets.sole_writers import describe_wait
 from swarm.manager.core.orchestrator.jobs.job_code import choose_code
 from swarm.manager.core.orchestrator.updates.depends_on import begin_wait, must_wait
 from swarm.manager.core.scheduler.demand import demand_with_image
@@ -145,6 +146,8 @@ def _why_stuck(view: View, service: api.Service, task: api.Task) -> str:
         return _describe_failure(failed[-1] if failed else task)
     if task.status.state < api.TASK_STATE_ASSIGNED:
         return service.pending.message
+    if wait := describe_wait(view, task):
+        return f"{task_name(task)} {wait}"
     return f"the node of {task_name(task)} is down" if is_down(view.node(task.node_id)) else ""
 
 

@@ -15,6 +15,7 @@ from swarm.manager.core.store import View, is_down
 from swarm.model.networks.networks import fixed_addresses_of
 from swarm.model.nodes.conditions import SHUT_DOWN, conditions_of, is_blocked, is_shutting_down
 from swarm.model.services.containers import is_one_off
+from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import has_process, is_desired_running, is_terminal
 from swarm.model.transfers import describe_transfer
 
@@ -106,6 +107,7 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     if stays_with_volumes(ctx, task):
         return demand.allows_node(node)
     is_tied = bool(rows.list_ties(ctx.draft, task))
+    stays = is_tied or is_job(ctx.draft.current_spec(task.service_id))
     return (
         task.status.state == api.TASK_STATE_RUNNING
         and demand.allows_node(node)
@@ -113,7 +115,7 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
         and not fixed_addresses_of(demand.networks)
         and not (node.spec.drain.stop_stateful and is_tied)
         # On another node, the replacement would write to the same files on the file server.
-        and (is_tied or not sole_writers.find_exclusive_source(ctx.draft, task))
+        and (stays or not sole_writers.find_exclusive_source(ctx.draft, task))
     )
 
 

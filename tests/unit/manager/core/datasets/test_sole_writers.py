@@ -10,6 +10,7 @@ from swarm.manager.core.store import Store
 from tests.support.cores.small_cluster import SmallCluster
 
 NFS = {"type": api.MOUNT_TYPE_VOLUME, "source": "files", "volume_options": {"type": "nfs"}}
+EXPORT = {"volume_options": {"type": "nfs", "o": "addr=nas", "device": ":/db"}}
 FOLDER = {"type": api.MOUNT_TYPE_BIND, "source": "/mnt/nas/db"}
 
 
@@ -55,16 +56,156 @@ def test_only_a_sole_writer_waits_for_its_node(options, moves):
     assert runs_on_b(cluster) == moves
 
 
-def test_job_on_a_file_server_starts_again_elsewhere():
+def start_job(completions=1, concurrent=1) -> SmallCluster:
     cluster, spec = SmallCluster(), SmallCluster.spec()
     cluster.add_node("a")
-    spec.replicated_job.max_concurrent = spec.replicated_job.total_completions = 1
+    spec.replicated_job.total_completions = completions
+    spec.replicated_job.max_concurrent = concurrent
     spec.task.container.mounts.add(target="/d", **NFS)
     cluster.create_service("db", spec)
     cluster.obey()
     cluster.add_node("b")
+    return cluster
+
+
+def drain_gently(node: api.Node) -> None:
+    node.spec.availability, node.spec.drain.max_unavailable = api.NODE_AVAILABILITY_DRAIN, 1
+
+
+def create_again(cluster, mount=NFS, name="db") -> None:
+    """Remove the service, and create it again on b with the id "new"."""
+    spec = SmallCluster.spec(placement={"constraints": ["node.hostname==b"]})
+    spec.task.container.mounts.add(target="/d", **mount)
+    cluster.remove_service("db")
+    cluster.create_service("new", spec, name=name)
+
+
+@pytest.mark.parametrize(("concurrent", "moves"), [(1, False), (2, True)])
+def test_job_waits_for_its_node_if_it_is_the_only_writer(concurrent, moves):
+    cluster = start_job(2, concurrent)
     cluster.say_goodbye("a")
+    assert runs_on_b(cluster) == moves
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
     assert runs_on_b(cluster)
+
+
+def test_job_that_completed_during_the_cut_is_not_repeated():
+    cluster = start_job()
+    (old,) = cluster.tasks("db")
+    cluster.say_goodbye("a")
+    cluster.pass_time(10)
+    cluster.revive("a")
+    cluster.report(old, api.TASK_STATE_COMPLETE)
+    assert not runs_on_b(cluster)
+
+
+def test_next_run_of_a_job_waits_for_any_replica_of_the_last():
+    cluster = start_job(2)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.report(cluster.running("db")[0], api.TASK_STATE_COMPLETE)
+    cluster.obey()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.say_goodbye("a")
+    cluster.update_service("db", cluster.store.current_spec("db"))
+    assert not runs_on_b(cluster)
+    cluster.revive("a")
+    cluster.pass_time(10)
+    assert [task.slot for task in cluster.running("db")] == [1]
+
+
+def test_rolling_drain_lets_a_job_complete():
+    cluster = start_job()
+    cluster.change_node("a", drain_gently)
+    cluster.pass_time(10)
+    assert [task.node_id for task in cluster.running("db")] == ["a"]
+
+
+def test_drain_from_before_the_cut_is_not_the_users_word():
+    cluster, _ = start()
+    cluster.silent.add("a")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    assert not runs_on_b(cluster, 60)
+    (problem,) = problems_of_service(cluster.store, cluster.store.service("db"), cluster.now_ns)
+    update = "swarmctl node update --availability"
+    assert f"`{update} pause a` and then `{update} drain a`" in problem.text
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)  # A label's update looks the same.
+    assert not runs_on_b(cluster)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    assert runs_on_b(cluster)
+
+
+def test_users_word_counts_only_for_one_outage():
+    cluster, _ = start()
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.say_goodbye("a")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    cluster.pass_time(1)
+    cluster.revive("a")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.pass_time(1)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.say_goodbye("a")
+    assert not runs_on_b(cluster)
+
+
+@pytest.mark.parametrize("end", ["return", "drain", "removal"])
+@pytest.mark.parametrize("name", ["db", "renamed"])
+def test_service_created_again_waits_for_the_removed_writer(name, end):
+    cluster, _ = start()
+    cluster.silent.add("a")
+    create_again(cluster, name=name)
+    cluster.pass_time(10)
+    cluster.clock_set_s += 25 * 3600
+    cluster.fail_over()
+    cluster.pass_time(10)
+    assert not cluster.running("new")
+    (problem,) = problems_of_service(cluster.store, cluster.store.service("new"), cluster.now_ns)
+    assert "switch a off" in problem.text
+    if end == "return":
+        cluster.revive("a")
+        assert cluster.tasks("new")[-1].desired_state == api.TASK_STATE_READY
+    elif end == "drain":
+        cluster.set_availability("a", api.NODE_AVAILABILITY_DRAIN)
+    else:
+        cluster.remove_node("a")
+    cluster.obey()
+    assert cluster.running("new")
+
+
+@pytest.mark.parametrize(
+    ("old", "new", "waits"),
+    [
+        (FOLDER, FOLDER | {"source": "/mnt/nas/db/"}, True),
+        (NFS | EXPORT, NFS | EXPORT | {"source": "other"}, True),
+        (NFS, NFS | {"source": "other"}, False),
+        (NFS, NFS | {"read_only": True}, False),
+        (NFS | {"read_only": True}, NFS, False),
+    ],
+)
+def test_new_service_waits_only_for_the_same_files(old, new, waits):
+    cluster, _ = start(old)
+    cluster.say_goodbye("a")
+    create_again(cluster, new)
+    cluster.pass_time(10)
+    assert bool(cluster.running("new")) != waits
+
+
+@pytest.mark.parametrize("is_scaled", [False, True])
+def test_old_writer_is_not_forgotten_after_a_day(is_scaled):
+    cluster, _ = start()
+    cluster.keep_tasks(1)
+    cluster.say_goodbye("a")
+    if is_scaled:
+        cluster.scale("db", 0)
+    cluster.clock_set_s += 25 * 3600
+    cluster.pass_time(10)
+    cluster.scale("db", 1)
+    assert not runs_on_b(cluster)
+    cluster.revive("a")
+    assert all(task.desired_state != api.TASK_STATE_RUNNING for task in cluster.tasks("db"))
+    cluster.pass_time(10)
+    assert len(cluster.running("db")) == 1
 
 
 def test_writer_starts_once_the_old_task_has_stopped():
@@ -111,11 +252,8 @@ def test_replaced_writer_holds_up_no_later_restart(has_returned):
 
 
 def test_rolling_drain_stops_the_writer_first():
-    def drain(node: api.Node) -> None:
-        node.spec.availability, node.spec.drain.max_unavailable = api.NODE_AVAILABILITY_DRAIN, 1
-
     cluster, old = start()
-    cluster.change_node("a", drain)
+    cluster.change_node("a", drain_gently)
     assert not runs_on_b(cluster, 0)
     cluster.report(old, api.TASK_STATE_SHUTDOWN)
     assert runs_on_b(cluster)
