@@ -25,7 +25,7 @@ _sym_db = _symbol_database.Default()
 from swarm.api.v1 import types_pb2 as swarm_dot_api_dot_v1_dot_types__pb2
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/release.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"J\n\rReleaseResult\x12)\n\x05state\x18\x01 \x01(\x0e\x32\x1a.swarm.api.v1.ReleaseState\x12\x0e\n\x06reason\x18\x02 \x01(\t\"E\n\x0fReleasedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\":\n\tGitCommit\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x10\n\x08is_dirty\x18\x03 \x01(\x08\"%\n\x06\x41\x64vice\x12\r\n\x05place\x18\x01 \x01(\t\x12\x0c\n\x04text\x18\x02 \x01(\t\"\xe2\x03\n\x07Release\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\r\n\x05stack\x18\x03 \x01(\t\x12\x0e\n\x06number\x18\x04 \x01(\x04\x12\x0b\n\x03who\x18\x05 \x01(\t\x12/\n\x08services\x18\x06 \x03(\x0b\x32\x1d.swarm.api.v1.ReleasedService\x12\x13\n\x0brollback_to\x18\x07 \x01(\x04\x12+\n\x06result\x18\x08 \x01(\x0b\x32\x1b.swarm.api.v1.ReleaseResult\x12\'\n\x06\x63ommit\x18\n \x01(\x0b\x32\x17.swarm.api.v1.GitCommit\x12\x0e\n\x06was_up\x18\x0b \x01(\x08\x12<\n\x0csnapshot_ids\x18\x0c \x03(\x0b\x32&.swarm.api.v1.Release.SnapshotIdsEntry\x12\x11\n\twith_data\x18\r \x01(\x08\x12\r\n\x05\x66iles\x18\x14 \x03(\t\x12$\n\x06\x61\x64vice\x18\x15 \x03(\x0b\x32\x14.swarm.api.v1.Advice\x12\x17\n\x0fupdated_service\x18\x16 \x01(\t\x1a\x32\n\x10SnapshotIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*\x82\x01\n\x0cReleaseState\x12\x1d\n\x19RELEASE_STATE_IN_PROGRESS\x10\x00\x12\x1b\n\x17RELEASE_STATE_SUCCEEDED\x10\x01\x12\x18\n\x14RELEASE_STATE_FAILED\x10\x02\x12\x1c\n\x18RELEASE_STATE_UNFINISHED\x10\x03\x62\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x1aswarm/api/v1/release.proto\x12\x0cswarm.api.v1\x1a\x18swarm/api/v1/types.proto\"J\n\rReleaseResult\x12)\n\x05state\x18\x01 \x01(\x0e\x32\x1a.swarm.api.v1.ReleaseState\x12\x0e\n\x06reason\x18\x02 \x01(\t\"`\n\x0fReleasedService\x12\x0c\n\x04name\x18\x01 \x01(\t\x12\x12\n\nservice_id\x18\x02 \x01(\t\x12\x10\n\x08revision\x18\x03 \x01(\x04\x12\x19\n\x11unproved_revision\x18\x04 \x01(\x04\":\n\tGitCommit\x12\n\n\x02id\x18\x01 \x01(\t\x12\x0f\n\x07subject\x18\x02 \x01(\t\x12\x10\n\x08is_dirty\x18\x03 \x01(\x08\"%\n\x06\x41\x64vice\x12\r\n\x05place\x18\x01 \x01(\t\x12\x0c\n\x04text\x18\x02 \x01(\t\"\xe2\x03\n\x07Release\x12\n\n\x02id\x18\x01 \x01(\t\x12 \n\x04meta\x18\x02 \x01(\x0b\x32\x12.swarm.api.v1.Meta\x12\r\n\x05stack\x18\x03 \x01(\t\x12\x0e\n\x06number\x18\x04 \x01(\x04\x12\x0b\n\x03who\x18\x05 \x01(\t\x12/\n\x08services\x18\x06 \x03(\x0b\x32\x1d.swarm.api.v1.ReleasedService\x12\x13\n\x0brollback_to\x18\x07 \x01(\x04\x12+\n\x06result\x18\x08 \x01(\x0b\x32\x1b.swarm.api.v1.ReleaseResult\x12\'\n\x06\x63ommit\x18\n \x01(\x0b\x32\x17.swarm.api.v1.GitCommit\x12\x0e\n\x06was_up\x18\x0b \x01(\x08\x12<\n\x0csnapshot_ids\x18\x0c \x03(\x0b\x32&.swarm.api.v1.Release.SnapshotIdsEntry\x12\x11\n\twith_data\x18\r \x01(\x08\x12\r\n\x05\x66iles\x18\x14 \x03(\t\x12$\n\x06\x61\x64vice\x18\x15 \x03(\x0b\x32\x14.swarm.api.v1.Advice\x12\x17\n\x0fupdated_service\x18\x16 \x01(\t\x1a\x32\n\x10SnapshotIdsEntry\x12\x0b\n\x03key\x18\x01 \x01(\t\x12\r\n\x05value\x18\x02 \x01(\t:\x02\x38\x01*\x82\x01\n\x0cReleaseState\x12\x1d\n\x19RELEASE_STATE_IN_PROGRESS\x10\x00\x12\x1b\n\x17RELEASE_STATE_SUCCEEDED\x10\x01\x12\x18\n\x14RELEASE_STATE_FAILED\x10\x02\x12\x1c\n\x18RELEASE_STATE_UNFINISHED\x10\x03\x62\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -34,18 +34,18 @@ if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
   _globals['_RELEASE_SNAPSHOTIDSENTRY']._loaded_options = None
   _globals['_RELEASE_SNAPSHOTIDSENTRY']._serialized_options = b'8\001'
-  _globals['_RELEASESTATE']._serialized_start=802
-  _globals['_RELEASESTATE']._serialized_end=932
+  _globals['_RELEASESTATE']._serialized_start=829
+  _globals['_RELEASESTATE']._serialized_end=959
   _globals['_RELEASERESULT']._serialized_start=70
   _globals['_RELEASERESULT']._serialized_end=144
   _globals['_RELEASEDSERVICE']._serialized_start=146
-  _globals['_RELEASEDSERVICE']._serialized_end=215
-  _globals['_GITCOMMIT']._serialized_start=217
-  _globals['_GITCOMMIT']._serialized_end=275
-  _globals['_ADVICE']._serialized_start=277
-  _globals['_ADVICE']._serialized_end=314
-  _globals['_RELEASE']._serialized_start=317
-  _globals['_RELEASE']._serialized_end=799
-  _globals['_RELEASE_SNAPSHOTIDSENTRY']._serialized_start=749
-  _globals['_RELEASE_SNAPSHOTIDSENTRY']._serialized_end=799
+  _globals['_RELEASEDSERVICE']._serialized_end=242
+  _globals['_GITCOMMIT']._serialized_start=244
+  _globals['_GITCOMMIT']._serialized_end=302
+  _globals['_ADVICE']._serialized_start=304
+  _globals['_ADVICE']._serialized_end=341
+  _globals['_RELEASE']._serialized_start=344
+  _globals['_RELEASE']._serialized_end=826
+  _globals['_RELEASE_SNAPSHOTIDSENTRY']._serialized_start=776
+  _globals['_RELEASE_SNAPSHOTIDSENTRY']._serialized_end=826
 # @@protoc_insertion_point(module_scope)

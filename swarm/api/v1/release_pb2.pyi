@@ -75,19 +75,25 @@ class ReleasedService(_message.Message):
     NAME_FIELD_NUMBER: _builtins.int
     SERVICE_ID_FIELD_NUMBER: _builtins.int
     REVISION_FIELD_NUMBER: _builtins.int
+    UNPROVED_REVISION_FIELD_NUMBER: _builtins.int
     name: _builtins.str
     service_id: _builtins.str
     revision: _builtins.int
+    unproved_revision: _builtins.int
+    """A scheduled job's newest revision, if no deployment has proved it, and the release updates only
+    another service. `revision` is then the last good one, or the same if there is none.
+    """
     def __init__(
         self,
         *,
         name: _builtins.str = ...,
         service_id: _builtins.str = ...,
         revision: _builtins.int = ...,
+        unproved_revision: _builtins.int = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "revision", b"revision", "service_id", b"service_id"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["name", b"name", "revision", b"revision", "service_id", b"service_id", "unproved_revision", b"unproved_revision"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

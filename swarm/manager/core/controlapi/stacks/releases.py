@@ -15,7 +15,7 @@ from swarm.manager.core.controlapi.stacks.serving import list_unreleased_service
 from swarm.manager.core.datasets.snapshots import can_return_to
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
-from swarm.manager.core.orchestrator.jobs.job_code import choose_code
+from swarm.manager.core.orchestrator.jobs.job_code import choose_code, withhold_unproved
 from swarm.manager.core.store import View
 from swarm.manager.core.store.objects import deletion_of, replacement_of, wrap
 from swarm.model.messages import copy_with
@@ -71,6 +71,9 @@ def is_news(before: View, after: View, release: api.Release, names: Collection[s
     recorded = specs_of(before, earlier[-1]) if earlier else {}
     deployed = specs_of(after, release)
     was_good = any(map(_has_succeeded, earlier[-1:]))
+    entries = (entry for last in earlier[-1:] for entry in last.services)
+    if any(entry.unproved_revision and entry.name in names for entry in entries):
+        return True
     for name in names:
         row = before.service_by_name(name)
         old = before.spec(row.id, row.revision) if row is not None else None
@@ -93,6 +96,7 @@ def record(before: View, release: api.Release, now_ns: int) -> list[api.Change]:
     if last.rollback_to and is_cut_short and not earlier[-1].HasField("result"):
         # An edit of an earlier release follows its rollback before any task can be ready.
         last.result.reason = f"release {release.number} has replaced it"
+    withhold_unproved(before, last, release)
     release.advice.extend(last.advice)
     last.ClearField("advice")
     changes = [api.Change(create=wrap(release)), replacement_of(last)]

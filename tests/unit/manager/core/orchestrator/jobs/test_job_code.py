@@ -2,12 +2,14 @@
 
 import pytest
 
+from swarm import api
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks.releases import check_job_is_decided
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
 from swarm.model.services.schedules import describe_schedule
-from tests.support.cores.releases import ReleaseCluster, job, spec
+from swarm.model.snapshots import KEPT_RELEASES
+from tests.support.cores.releases import SUCCEEDED, ReleaseCluster, job, spec
 
 
 class Shop(ReleaseCluster):
@@ -95,3 +97,46 @@ def test_new_job_of_a_failed_release_runs_only_when_asked():
     assert shop.run_job() == "one"
     shop.release("bad", "two", "* * * * *")
     assert shop.run_job() == "one"
+
+
+def fail_and_mend(shop: Shop) -> None:
+    """Let a release with the job's code "two" roll back, and then update only web."""
+    undoes = api.UpdateConfig(parallelism=1, failure_action=api.UPDATE_FAILURE_ACTION_ROLLBACK)
+    shop.deploy(spec("web", "bad", update=undoes), job("manual", "two"))
+    number = shop.change_service("web", "v3")
+    assert shop.results()[number] == SUCCEEDED
+
+
+def test_update_of_another_service_proves_no_code(shop):
+    fail_and_mend(shop)
+    assert shop.run_job() == "one"
+    for number in range(KEPT_RELEASES):
+        shop.change_service("web", f"v{number + 4}")
+    assert shop.run_job() == "one"
+    shop.release("bad", "three")
+    assert shop.run_job() == "one"
+    shop.rollback()
+    assert shop.run_job() == "one"
+
+
+def test_deployment_of_the_mended_stack_proves_the_code(shop):
+    fail_and_mend(shop)
+    shop.deploy(*(copy_with(shop.store.current_spec(row.id)) for row in shop.store.services()))
+    assert shop.run_job() == "two"
+
+
+def test_update_of_another_service_starts_no_new_job():
+    shop = Shop()
+    shop.deploy(spec("web"))
+    shop.release("bad", "one", "* * * * *")
+    shop.change_service("web", "v3")
+    shop.pass_time(70)
+    assert "job" not in shop.images()
+    shop.release("v3", "one", "* * * * *", seconds=80)
+    assert shop.images()["job"] == "one"
+
+
+def test_update_during_a_trial_keeps_the_new_code(shop):
+    shop.release("v2", "two", seconds=1)
+    shop.change_service("web", "v3")
+    assert shop.run_job() == "two"
