@@ -21,7 +21,6 @@ from simulator.world.sites import BROKEN_SITE
 from swarm import api
 from swarm.manager.core.controlapi import resolve
 from swarm.manager.core.controlapi.stacks import releases, service_releases, stack, stack_rollback
-from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.store import Ids, View
 from swarm.model.time.durations import NS_PER_SECOND
 
@@ -156,23 +155,24 @@ class ReleaseUser(StackUser):
         """Do what `service update` or `service rollback` does."""
         rng = self._service_rng
         name, wants_rollback = rng.choice((_WEB, _WEB, _WORKER)), rng.random() < 0.4
-        images = rng.sample(("image:0", "image:1", BROKEN_IMAGE), 2)
+        image = rng.choice(("image:0", "image:1", BROKEN_IMAGE))
 
         def build(view: View, _ids: Ids, now_ns: int) -> api.Transaction:
             row = resolve.service(view, name)
             request = api.UpdateServiceRequest(
                 service_id=row.id, spec=view.current_spec(row.id), makes_release=True
             )
-            request.rollback = wants_rollback and _can_roll_back(view, row)
-            # An unchanged spec would ask to scale a held service.
-            container = request.spec.task.container
-            container.image = next(image for image in images if image != container.image)
+            request.rollback = wants_rollback
+            request.spec.task.container.image = image
             transaction, number = service_releases.update(view, request, now_ns, STACK)
             _check_released(view, transaction, number)
             return transaction
 
         def is_valid(view: View) -> bool:
-            return not wants_rollback and view.service_by_name(name) is not None
+            row = view.service_by_name(name)
+            if row is None or wants_rollback:
+                return False
+            return not row.held or view.current_spec(row.id).task.container.image != image
 
         return self._write(must_succeed(build, is_valid), "changes", name)
 
@@ -191,19 +191,6 @@ class ReleaseUser(StackUser):
             return bool(kept and list_targets({one.number: one for one in kept})[-1])
 
         return (yield from self._write(must_succeed(build, has_target), "rolls back"))
-
-
-def _can_roll_back(view: View, service: api.Service) -> bool:
-    """Return True if the previous version needs no other migration than one that has succeeded.
-
-    A service's rollback is an emergency exit, and never begins a wait for the migration.
-    """
-    kept = view.releases_of(STACK)
-    good = (one for one in kept if one.result.state == api.RELEASE_STATE_SUCCEEDED)
-    known = [spec for one in good if (spec := specs_of(view, one).get(service.name))]
-    versions = set(map(release_of, (view.current_spec(service.id), *known)))
-    previous = view.spec(service.id, service.previous_revision)
-    return previous is not None and release_of(previous) in versions
 
 
 def _check_released(view: View, transaction: api.Transaction, number: int) -> None:

@@ -1727,6 +1727,7 @@ class Service(_message.Message):
     HELD_FIELD_NUMBER: _builtins.int
     ABSENT_DEPENDENCIES_FIELD_NUMBER: _builtins.int
     HELD_SINCE_VERSION_FIELD_NUMBER: _builtins.int
+    UNMIGRATED_REVISIONS_FIELD_NUMBER: _builtins.int
     STABLE_REVISION_FIELD_NUMBER: _builtins.int
     STABLE_REPLICAS_FIELD_NUMBER: _builtins.int
     PORT_CHANGE_FIELD_NUMBER: _builtins.int
@@ -1811,6 +1812,10 @@ class Service(_message.Message):
         """The names of the dependencies that didn't exist when the wait began. They aren't awaited."""
 
     @_builtins.property
+    def unmigrated_revisions(self) -> _containers.RepeatedScalarFieldContainer[_builtins.int]:
+        """The kept revisions that were replaced while they waited, and that depend on a migration."""
+
+    @_builtins.property
     def port_change(self) -> Global___PortChange:
         """Set while an unfinished update changes the ports. `ports` then equals one of its two lists."""
 
@@ -1893,6 +1898,7 @@ class Service(_message.Message):
         held: _builtins.bool = ...,
         absent_dependencies: _abc.Iterable[_builtins.str] | None = ...,
         held_since_version: _builtins.int = ...,
+        unmigrated_revisions: _abc.Iterable[_builtins.int] | None = ...,
         stable_revision: _builtins.int = ...,
         stable_replicas: _builtins.int = ...,
         port_change: Global___PortChange | None = ...,
@@ -1919,7 +1925,7 @@ class Service(_message.Message):
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["canary", b"canary", "meta", b"meta", "pending", b"pending", "port_change", b"port_change", "quarantine", b"quarantine", "run", b"run", "schedule", b"schedule", "site_failure", b"site_failure", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "answered_domain_names", b"answered_domain_names", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "joined_domain_names", b"joined_domain_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["absent_dependencies", b"absent_dependencies", "addresses", b"addresses", "answered_domain_names", b"answered_domain_names", "canary", b"canary", "connections", b"connections", "domain_names", b"domain_names", "held", b"held", "held_since_version", b"held_since_version", "id", b"id", "image_keeper_ids", b"image_keeper_ids", "joined_domain_names", b"joined_domain_names", "meta", b"meta", "name", b"name", "needs_more_replicas", b"needs_more_replicas", "node_id_by_path", b"node_id_by_path", "path_holder_ids", b"path_holder_ids", "pending", b"pending", "port_change", b"port_change", "ports", b"ports", "previous_revision", b"previous_revision", "quarantine", b"quarantine", "reserved_addresses", b"reserved_addresses", "revision", b"revision", "run", b"run", "run_skipped", b"run_skipped", "scaled_replicas", b"scaled_replicas", "scaling_reason", b"scaling_reason", "schedule", b"schedule", "site_failure", b"site_failure", "stable_replicas", b"stable_replicas", "stable_revision", b"stable_revision", "start_error", b"start_error", "task_revision", b"task_revision", "transition", b"transition", "unmigrated_revisions", b"unmigrated_revisions", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

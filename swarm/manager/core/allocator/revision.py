@@ -27,7 +27,7 @@ from swarm.model.services.settings import (
     has_schedule,
 )
 from swarm.model.services.tasks import is_desired_running
-from swarm.model.services.updates import has_canary, is_frozen, is_paused
+from swarm.model.services.updates import awaited_to_complete, has_canary, is_frozen, is_paused
 
 
 def next_revision(
@@ -48,10 +48,20 @@ def next_revision(
     if is_scheduled(current) and is_scheduled(service):
         service.task_revision = current.task_revision  # Only a new run chooses another spec.
     _keep_scaled_count(view, current, service, spec)
+    service.unmigrated_revisions[:] = _list_unmigrated(view, current)
     _record_update(view, current, service, spec, is_rollback=is_rollback)
     if _stays_paused(view, current, service, spec):
         service.update.CopyFrom(current.update)
     return service, revision_row(view, service.id, number, spec, who)
+
+
+def _list_unmigrated(view: View, current: api.Service) -> list[int]:
+    """Return the value of `Service.unmigrated_revisions` once the current revision is replaced."""
+    kept = [number for number in current.unmigrated_revisions if view.spec(current.id, number)]
+    # A scheduled job waits before each of its runs.
+    waits = current.held and not is_scheduled(current)
+    is_unmigrated = waits and awaited_to_complete([view.current_spec(current.id)])
+    return [*kept, current.revision] if is_unmigrated else kept
 
 
 def set_schedule(service: api.Service, spec: api.ServiceSpec) -> None:

@@ -5,6 +5,7 @@ from swarm.manager.core.allocator.entry_order import keep_entry_order
 from swarm.manager.core.allocator.kept_routes import keep_routes_of_service, resume_checks
 from swarm.manager.core.allocator.port_changes import with_serving_ports
 from swarm.manager.core.allocator.revision import (
+    is_same_version,
     keep_count,
     next_revision,
     revision_row,
@@ -34,10 +35,11 @@ from swarm.model.messages import copy_with
 from swarm.model.services import defaults
 from swarm.model.services.autoscaling import most_replicas, policy_of
 from swarm.model.services.containers import is_container
-from swarm.model.services.modes import is_job, replicas_in, replicas_of
+from swarm.model.services.modes import is_job, is_scaled_to_zero, replicas_in, replicas_of
 from swarm.model.services.schedules import is_run_active, is_scheduled
 from swarm.model.services.settings import CANARY, SCHEDULE, SCHEDULE_OVERLAP
-from swarm.model.services.updates import has_canary, is_paused
+from swarm.model.services.updates import awaited_to_complete, has_canary, is_paused
+from swarm.model.text import join_names
 
 
 def create(view: View, spec: api.ServiceSpec, ids: Ids, who: str) -> api.Transaction:
@@ -106,8 +108,13 @@ def update(
         if not (is_paused(service) and replicas_in(spec) != replicas_in(old_spec)):
             keep_count(current, old_spec, service, spec)
     elif row is None and current.held and _has_other_count(current, spec):
-        # A user scales a held service to the number that its spec already has.
-        service.stable_replicas, is_scaled = 0, True
+        # Scaling to the waiting number and an update that changes nothing are the same request.
+        name, count = current.name, replicas_of(current, spec)
+        raise FailedPrecondition(
+            f"This changes nothing, because the update of {name} to {replicas_in(spec)} replicas "
+            f"already waits for its dependencies. To scale before that, run `swarmctl service "
+            f"scale {name}={count}` and then `swarmctl service scale {name}={replicas_in(spec)}`."
+        )
     if service.held and not (current.held and is_scaled):
         begin_wait(view, service, spec)
     return _replace_service(view, service, row, spec, who)
@@ -135,6 +142,7 @@ def rollback(
     current = check_version(view, service_id, version, check_index)
     earlier = _spec_of(view, current, to) if to else _previous_spec(view, current)
     revision = to or current.previous_revision
+    _check_migrated(view, current, revision, earlier)
     secret_config_references.check_exist(view, current, revision, earlier)
     networks.check_exist(view, current, revision, earlier)
     images.check_exists(view, current, revision)
@@ -157,6 +165,22 @@ def rollback(
     if not is_job(earlier):
         service.update.CopyFrom(status)
     return _replace_service(view, service, row, earlier, who)
+
+
+def _check_migrated(view: View, service: api.Service, revision: int, spec: api.ServiceSpec) -> None:
+    """Raise InvalidRequest if a rollback would start a version without its migration."""
+    if not service.unmigrated_revisions:
+        return
+    specs = {n: view.spec(service.id, n) for n in view.revisions_of_service(service.id)}
+    alike = {n: other for n, other in specs.items() if other and is_same_version(other, spec)}
+    waited = alike.keys() & service.unmigrated_revisions
+    if waited and all(n in waited or is_scaled_to_zero(other) for n, other in alike.items()):
+        names = join_names(sorted(awaited_to_complete(alike.values())))
+        raise FailedPrecondition(
+            f"Revision {revision} of {service.name} never got past its wait for {names}, and a "
+            "rollback runs no migration. Deploy that version again, or choose another revision "
+            f"from `swarmctl history service {service.name}`."
+        )
 
 
 def run(view: View, service_id: str, now_ns: int, who: str, *, replace: bool) -> api.Transaction:

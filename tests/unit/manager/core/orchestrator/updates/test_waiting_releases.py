@@ -166,12 +166,46 @@ def test_rollback_keeps_a_port_that_the_cluster_chose(shop):
     assert not shop.row().HasField("port_change")
 
 
-@pytest.mark.parametrize("replicas", [0, 1, 3, 4])
+@pytest.mark.parametrize("replicas", [0, 1, 2, 4])
 def test_held_service_can_be_scaled(shop, replicas):
     shop.deploy(*release("v1", "v1", 2))
     shop.deploy(*release("v2", "bad", 3))
     shop.scale(replicas)
     assert shop.versions() == ["v1"] * replicas
+
+
+def test_unchanged_update_does_not_scale_a_held_service(shop):
+    shop.deploy(*release("v1", "v1", 2))
+    shop.deploy(*release("v2", "bad", 3))
+    with pytest.raises(InvalidRequest, match="scale web=2` and then `swarmctl service scale web=3"):
+        shop.change_service("web")
+    shop.scale(2)
+    shop.scale(3)
+    assert shop.versions() == ["v1"] * 3
+
+
+@pytest.mark.parametrize("way_back", ["service", "stack", "stop"])
+def test_rollback_starts_no_version_without_its_migration(shop, way_back):
+    shop.deploy(*release("v1", "v1", 2))
+    shop.deploy(*release("v2", "bad", 2))
+    if way_back == "stop":
+        shop.scale(0)
+    if way_back == "service":
+        shop.change_service("web", rollback=True)
+    else:
+        shop.rollback()
+    with pytest.raises(InvalidRequest, match="never got past its wait for migrate"):
+        shop.change_service("web", rollback=True, rollback_to=2)
+    assert shop.versions() == ["v1"] * 2
+
+
+def test_rollback_returns_to_a_version_that_was_migrated_late(shop):
+    shop.deploy(*release("v1", "v1", 2))
+    shop.deploy(*release("v2", "bad", 2))
+    shop.deploy(*release("v2", "v2", 3))
+    shop.deploy(*release("v3", "v3", 3))
+    shop.change_service("web", rollback=True, rollback_to=2)
+    assert shop.versions() == ["v2"] * 2
 
 
 def test_new_label_does_not_scale_a_held_service(shop):
