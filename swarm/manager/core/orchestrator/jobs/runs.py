@@ -17,11 +17,14 @@ from swarm.manager.core.scheduler.filters import why_unfit
 from swarm.manager.core.store import View, is_down
 from swarm.model.limits import RUN_REASON_LENGTH_MAX
 from swarm.model.messages import copy_with
+from swarm.model.nodes.conditions import is_shutting_down
 from swarm.model.services.modes import is_per_node, replicas_in
 from swarm.model.services.restart import should_restart
 from swarm.model.services.schedules import is_of_current_run, is_run_active
 from swarm.model.services.tasks import has_failed, is_desired_running, slot_key, task_name
 from swarm.model.text import ellipsis, join_lines
+
+_NO_NODE = "no node can run it"
 
 
 def begin_run(view: View, service: api.Service, now_ns: int, due_ns: int = 0) -> None:
@@ -74,8 +77,10 @@ def end_if_over(view: View, service: api.Service, now_ns: int) -> None:
         count += 1
         if has_failed(task):
             failure = _describe_failure(task)
+    if not count and service.run.due_ns and _may_get_node(view, spec):
+        return
     if failure or not count:
-        _end_run(service, api.RUN_STATE_FAILED, failure or "no node can run it", now_ns)
+        _end_run(service, api.RUN_STATE_FAILED, failure or _NO_NODE, now_ns)
         return
     _end_run(service, api.RUN_STATE_SUCCEEDED, "", now_ns)
     if service.schedule.left_out.after_run < service.run.number:
@@ -88,10 +93,23 @@ def end_unless_working(view: View, service: api.Service, now_ns: int) -> None:
     if not is_run_active(service):
         return
     spec = _spec_of_run(view, service)
-    for task in filter(None, _list_attempts(view, service, spec)):
+    attempts = list(_list_attempts(view, service, spec))
+    if not attempts:
+        _end_run(service, api.RUN_STATE_FAILED, _NO_NODE, now_ns)
+    for task in filter(None, attempts):
         if not _is_final(task, spec) and (reason := _why_stuck(view, service, task)):
             _end_run(service, api.RUN_STATE_FAILED, reason, now_ns)
             return
+
+
+def _may_get_node(view: View, spec: api.ServiceSpec) -> bool:
+    """Return True if a node that is away could run the job, as after a power cut."""
+    demand = demand_with_image(view, spec)
+    return any(
+        node.spec.availability == api.NODE_AVAILABILITY_ACTIVE and demand.allows_node(node)
+        for node in view.nodes()
+        if node.status.state != api.NODE_STATE_READY or is_shutting_down(node)
+    )
 
 
 def _end_run(service: api.Service, state: api.RunState.ValueType, reason: str, now_ns: int) -> None:

@@ -64,6 +64,10 @@ class Schedules(Controller):
             and (change.new is None or is_terminal(row) or not is_desired_running(row))
         ):
             self._dirty[row.service_id] = None
+        elif isinstance(old := change.old, api.Node) and not (
+            isinstance(new := change.new, api.Node) and new.spec == old.spec
+        ):
+            self._dirty |= self._job_ids  # A global job's run may have waited for this node.
 
     def clock_stepped(self) -> None:
         self._dirty |= self._job_ids

@@ -372,6 +372,35 @@ def test_global_run_waits_for_a_machine_that_reboots(jobs):
     assert jobs.row.run.state == api.RUN_STATE_SUCCEEDED
 
 
+def miss_with_all_nodes_off(jobs) -> None:
+    jobs.deploy(job("0 * * * *", total=None))
+    for name in "ab":
+        jobs.say_goodbye(name)
+    jobs.set_clock("2027-01-01T01:00:01Z")
+    jobs.fail_over()
+    jobs.pass_time(30)
+    assert jobs.row.run.state == api.RUN_STATE_RUNNING
+
+
+def test_due_global_run_waits_for_the_first_node(jobs):
+    miss_with_all_nodes_off(jobs)
+    jobs.revive("a")
+    jobs.obey()
+    jobs.finish()
+    assert (jobs.row.run.number, jobs.row.run.state) == (1, api.RUN_STATE_SUCCEEDED)
+
+
+@pytest.mark.parametrize("is_removed", [True, False])
+def test_global_run_fails_if_no_node_returns(jobs, is_removed):
+    miss_with_all_nodes_off(jobs)
+    for name in "ab" if is_removed else ():
+        jobs.remove_node(name)
+    if not is_removed:
+        jobs.set_clock("2027-01-01T02:00:01Z")
+    jobs.obey()
+    assert jobs.row.schedule.failed_run.reason == "no node can run it"
+
+
 def test_only_a_scheduled_job_can_be_run_by_hand():
     web, unscheduled = SmallCluster.spec(), job()
     web.annotations.name = "job"
