@@ -11,6 +11,7 @@ from swarm.manager.core.store import View
 from swarm.manager.core.store.kinds import by_dataset, by_reported_incarnation
 from swarm.model.limits import ANCESTORS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.text import blank_unprintable
 from swarm.model.transfers import has_ended, is_backup, is_in_place, is_locking
 from swarm.model.volumes import describe_volume
 
@@ -126,14 +127,25 @@ def describe_forked_copy(view: View, dataset: api.Dataset) -> str:
     """
     unseen = {one.id for one in dataset.forks if not find_reported(view, one.node_id, one.id)}
     for node in view.nodes() if unseen else ():
-        if any(row.generation.id in unseen for row in node.description.data.copied_datasets):
-            name = rows.node_name(view, dataset)
-            return (
-                f"the {rows.describe_dataset(dataset)} has changed since the restored state, and "
-                f"{view.node_name(node.id)} has a copy of the new data. Start {name}, or restore a "
-                f"newer state. Removing {name} deletes that copy."
-            )
+        for row in node.description.data.copied_datasets:
+            if row.generation.id in unseen:
+                name = blank_unprintable(row.hostname)
+                return (
+                    f"the {rows.describe_dataset(dataset)} has changed since the restored state, "
+                    f"and {view.node_name(node.id)} has a copy of the new data. Start {name}, or "
+                    "restore a newer state. Giving up or replacing the data deletes that copy."
+                )
     return ""
+
+
+def may_need_unknown(view: View, node_id: str, dataset_id: str) -> bool:
+    """Return True if a node must keep its copy and snapshots of a dataset that has no row."""
+    if may_lack_datasets(view):
+        return True
+    copied = (view.node(node_id) or api.Node()).description.data.copied_datasets
+    ids = {row.generation.id for row in copied if row.id == dataset_id}
+    datasets = view.rows(api.Dataset) if ids else ()
+    return any(fork.id in ids for dataset in datasets for fork in dataset.forks)
 
 
 def transfers_of(view: View, dataset_id: str) -> Collection[api.Transfer]:

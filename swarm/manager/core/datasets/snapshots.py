@@ -8,7 +8,7 @@ from typing import NamedTuple
 
 from swarm import api
 from swarm.manager.core.datasets import rows, standbys
-from swarm.manager.core.datasets.generations import is_confirmed, may_lack_datasets
+from swarm.manager.core.datasets.generations import is_confirmed, may_need_unknown
 from swarm.manager.core.datasets.policy import specs_of_owner
 from swarm.manager.core.store import View, is_down
 from swarm.manager.core.store.kinds import by_held_stack, by_phase
@@ -165,7 +165,8 @@ def list_obsolete(view: View, node_id: str) -> Iterator[str]:
     for report in (view.node(node_id) or api.Node()).description.data.snapshots:
         dataset = view.get(api.Dataset, report.dataset_id)
         if dataset is None:
-            yield from () if may_lack_datasets(view) else [report.dataset_id]
+            key = report.dataset_id
+            yield from () if may_need_unknown(view, node_id, key) else [key]
         elif is_confirmed(view, dataset) and (
             not keeps_snapshots(view, dataset)
             or (

@@ -9,7 +9,7 @@ from swarm.manager.core.datasets import rows
 from swarm.manager.core.datasets.generations import (
     find_reported,
     is_confirmed,
-    may_lack_datasets,
+    may_need_unknown,
     transfers_of,
 )
 from swarm.manager.core.store import View, is_down
@@ -260,7 +260,8 @@ def list_obsolete_copies(view: View, node_id: str) -> Iterator[str]:
     for copy in (view.node(node_id) or api.Node()).description.data.copies:
         dataset = view.get(api.Dataset, copy.label.dataset_id)
         if dataset is None:
-            yield from () if may_lack_datasets(view) else [copy.label.dataset_id]
+            key = copy.label.dataset_id
+            yield from () if may_need_unknown(view, node_id, key) else [key]
         elif is_confirmed(view, dataset) and needs_no_former_standby(view, dataset):
             is_paired = node_id in (dataset.node_id, dataset.standby_node_id)
             yield from () if is_paired and dataset.standby_node_id else [dataset.id]

@@ -11,7 +11,12 @@ from swarm.manager.core.controlapi.data.backup_targets import find_target
 from swarm.manager.core.controlapi.data.volumes import check_volume_name
 from swarm.manager.core.datasets import reports, rows, standbys
 from swarm.manager.core.datasets.gaps import describe_gaps, list_gaps, name_gaps
-from swarm.manager.core.datasets.generations import find_reported, is_confirmed, transfers_of
+from swarm.manager.core.datasets.generations import (
+    describe_forked_copy,
+    find_reported,
+    is_confirmed,
+    transfers_of,
+)
 from swarm.manager.core.datasets.policy import list_saved, policy_of, specs_of_owner
 from swarm.manager.core.errors import ErrorCode, FailedPrecondition, InvalidRequest
 from swarm.manager.core.scheduler.destinations import Destinations, dataset_of
@@ -25,6 +30,7 @@ from swarm.model.limits import TRANSFERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.quoting import quote_word
 from swarm.model.services.containers import is_container
+from swarm.model.text import capitalize
 from swarm.model.transfers import (
     ARCHIVE_SOURCE,
     describe_conflict,
@@ -254,6 +260,8 @@ class _Plan:
         node = self.view.node(dataset.node_id)
         is_silent = node is not None and is_down(node)
         row.replaces_silent |= is_silent
+        if only_copy := describe_forked_copy(self.view, dataset):
+            self.warnings.append(capitalize(only_copy))
         if is_silent and not (self.request.replace_silent or self.request.dry_run):
             raise FailedPrecondition(
                 f"Node {dataset.hostname} is down, and may have newer data. Bring it back, or "

@@ -669,6 +669,33 @@ def test_only_copy_of_recreated_volumes_is_named_before_it_is_given_up() -> None
         node.remove(cluster.store, "a", force=False, who="")
 
 
+@pytest.mark.parametrize("is_known", [True, False])
+def test_only_copy_of_volumes_recreated_elsewhere_is_kept(is_known: bool) -> None:
+    cluster = with_standby()
+    image = cluster.save_state()
+    cluster.add_node("c")
+    image = cluster.save_state() if is_known else image
+    cluster.down()
+    cluster.remove_volume("g_data")
+    cluster.set_availability("a", api.NODE_AVAILABILITY_PAUSE)
+    cluster.set_availability("b", api.NODE_AVAILABILITY_PAUSE)
+    cluster.deploy(db("g_data:/d"))
+    cluster.set_availability("b", api.NODE_AVAILABILITY_ACTIVE)
+    cluster.pass_time(1000)
+    assert cluster.pair() == ("c", "b")
+    key = ("b", cluster.dataset().id)
+    cluster.silent.add("c")
+    cluster.recover(image, wait_s=70)
+    if is_known:
+        cluster.submit(node.remove(cluster.store, "c", force=False, who=""))
+    cluster.pass_time(10)
+    assert key in cluster.copies
+    cluster.transfer("reset", volumes=["g_data"])
+    assert "b has a copy of the new data. Start c" in cluster.warnings[0]
+    cluster.pass_time(10)
+    assert key not in cluster.copies
+
+
 def test_unknown_copy_stays_until_all_nodes_have_reported() -> None:
     cluster = StandbyCluster()
     cluster.pass_time(1)
