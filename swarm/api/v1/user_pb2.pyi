@@ -83,7 +83,7 @@ class _AuditResultEnumTypeWrapper(_enum_type_wrapper._EnumTypeWrapper[_AuditResu
     AUDIT_RESULT_FAILED: _AuditResult.ValueType  # 3
     AUDIT_RESULT_CANCELLED: _AuditResult.ValueType  # 4
     AUDIT_RESULT_REPLACED: _AuditResult.ValueType  # 5
-    """Another change came before a rollback had finished, and the stack continued from there."""
+    """Another change came before a release had finished, and the stack continued from there."""
 
 class AuditResult(_AuditResult, metaclass=_AuditResultEnumTypeWrapper): ...
 
@@ -95,7 +95,7 @@ AUDIT_RESULT_SUCCEEDED: AuditResult.ValueType  # 2
 AUDIT_RESULT_FAILED: AuditResult.ValueType  # 3
 AUDIT_RESULT_CANCELLED: AuditResult.ValueType  # 4
 AUDIT_RESULT_REPLACED: AuditResult.ValueType  # 5
-"""Another change came before a rollback had finished, and the stack continued from there."""
+"""Another change came before a release had finished, and the stack continued from there."""
 Global___AuditResult: _TypeAlias = AuditResult  # noqa: Y015
 
 @_typing.final

@@ -62,5 +62,5 @@ def test_job_with_one_secret_releases_the_shop(clusters, tmp_path):
     run_script(f"swarmctl load <{write_app(tmp_path, 'v1', 'shop/app:1')}", job)
     assert "BEGIN CERTIFICATE" in run_script("swarmctl registry trust", job)
     actions = {(row["Action"], row["Result"]) for row in cluster.rows("audit", "--user=shop-ci")}
-    assert ("stack deploy", "ok") in actions
+    assert ("stack deploy", "started") in actions
     assert "refused" not in {result for _, result in actions}

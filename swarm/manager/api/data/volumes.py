@@ -10,7 +10,8 @@ from swarm.manager.api.calls.callers import CallContext
 from swarm.manager.api.calls.requests import READ_TIMEOUT_S, ControlRequests, on_leader
 from swarm.manager.core.controlapi.data import data_references, visible_data, volumes
 from swarm.manager.core.controlapi.ownership import stack_of_owner
-from swarm.manager.core.requests import rights
+from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.requests import audit, rights
 from swarm.manager.core.requests.rights.callers import is_admin
 from swarm.manager.core.store import is_down
 from swarm.manager.core.store.objects import hostname_of
@@ -73,6 +74,28 @@ class VolumeMethods(ControlRequests):
         self, request: api.RemoveVolumesRequest, caller: api.Caller
     ) -> api.RemoveVolumesResponse:
         await self.manager.read(READ_TIMEOUT_S)
+        if request.dry_run:
+            return api.RemoveVolumesResponse(removals=await self._remove_from_nodes(request))
+        removals: list[api.VolumeRemoval] = []
+
+        def build() -> api.Transaction:
+            removed = [one for one in removals if not one.refusal]
+            transaction = volumes.forget(self.store, removed, caller.who)
+            transaction.audit.CopyFrom(audit.describe_removal(self.store, caller, request, removed))
+            return transaction
+
+        try:
+            removals += await self._remove_from_nodes(request)
+        except InvalidRequest:
+            await self.commit(caller, "", build)
+            raise
+        await self.commit(caller, "", build)
+        return api.RemoveVolumesResponse(removals=removals)
+
+    async def _remove_from_nodes(
+        self, request: api.RemoveVolumesRequest
+    ) -> list[api.VolumeRemoval]:
+        """Return the result for each volume whose node answers, or a dry run's refusals."""
         store = self.store
         # Without `dangling`, a volume in use fails the request.
         volumes.check_free(
@@ -105,11 +128,8 @@ class VolumeMethods(ControlRequests):
                 continue
             removals.append(removal)
         if request.dry_run:
-            return api.RemoveVolumesResponse(removals=[one for one in removals if one.refusal])
-        removals += await self.node_volumes.remove(going)
-        removed = [one for one in removals if not one.refusal]
-        await self.commit(caller, "", lambda: volumes.forget(self.store, removed, caller.who))
-        return api.RemoveVolumesResponse(removals=removals)
+            return [one for one in removals if one.refusal]
+        return [*removals, *await self.node_volumes.remove(going)]
 
     async def ListGenerations(
         self, request: api.ListGenerationsRequest, context: CallContext

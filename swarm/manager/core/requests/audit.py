@@ -40,8 +40,6 @@ _OPENED_FIELDS = frozenset({"spec", "annotations", "task", "container", "secrets
 _UNNAMED_FIELDS = frozenset({"meta", "who", "explicit_defaults", "confined"})
 # The managers write these fields of a dataset for their own use.
 _INTERNAL_DATASET_FIELDS = frozenset({"release_snapshot", "last_images"})
-# `volume rm` is recorded before any data is deleted. This step then updates the store.
-_FORGET_VOLUMES = "forget volumes"
 _SHORT_DIGEST_LENGTH = len("sha256:") + 12
 _WORDS_BY_FIELD = {"args": "arguments", "env": "environment", "dir": "working directory"}
 _ACTION_BY_TRANSFER_KIND = {
@@ -72,7 +70,7 @@ def describe_transaction(
     # An older manager would add no record at the end, and its log would differ from the others'.
     if level_of_cluster(view.cluster()) >= AUDIT_ENDING_LEVEL:
         record.awaited.extend(dict.fromkeys(kind.key_of(row_id) for kind, row_id in work))
-        if any(kind not in (Work.UPDATE, Work.DEPLOYMENT) for kind, _ in work):
+        if any(kind is not Work.UPDATE for kind, _ in work):
             record.result = api.AUDIT_RESULT_STARTED
     return record
 
@@ -85,7 +83,7 @@ def _name_new_releases(changes: Iterable[RowChange]) -> Iterator[str]:
 
 def is_bookkeeping(record: api.AuditRecord) -> bool:
     """Return True if the record is about a step of a command that has its own record."""
-    return record.action in (action_of("RecordAdvice"), _FORGET_VOLUMES) and not record.refused
+    return record.action == action_of("RecordAdvice") and not record.refused
 
 
 def _list_work(changes: Sequence[RowChange]) -> Iterator[tuple[Work, str]]:
@@ -126,8 +124,6 @@ def _refine_action(
             return "service rollback"
         case "EndCanaries":
             return "canary abort" if kinds - {Work.DEPLOYMENT} else "canary promote"
-        case "RemoveVolumes":
-            return _FORGET_VOLUMES
         case "CreateTransfer":
             transfers = (new for _, new in changes if isinstance(new, api.Transfer))
             return next((_ACTION_BY_TRANSFER_KIND[one.kind] for one in transfers), "")
@@ -164,9 +160,11 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
         case api.BuildImageRequest() if request.HasField("settings"):
             details = f"started: {', '.join(request.settings.names) or 'an image without a name'}"
         case api.RemoveVolumesRequest(dry_run=False):
-            details = ", ".join(
-                one.name or f"generation {one.generation_id}" for one in request.volumes
-            )
+            # This record comes before any data is deleted. An older leader would add no result.
+            record = _describe_places(view, caller, request, request.volumes)
+            if level_of_cluster(view.cluster()) >= AUDIT_ENDING_LEVEL:
+                record.result = api.AUDIT_RESULT_STARTED
+            return record
         case api.CompareFilesRequest(saves_choices=True):
             chosen = (("keep", request.kept_patterns), ("overwrite", request.overwritten_patterns))
             flags = (f"--{flag} {path}" for flag, paths in chosen for path in paths)
@@ -185,6 +183,35 @@ def describe_call(view: View, caller: api.Caller, request: Message) -> api.Audit
             return None
     record = _new_record(caller, stacks_named_by(view, request), details)
     record.action = action or record.action
+    return record
+
+
+def describe_removal(
+    view: View,
+    caller: api.Caller,
+    request: api.RemoveVolumesRequest,
+    removed: Iterable[api.VolumeRemoval],
+) -> api.AuditRecord:
+    """Return the record of how a removal has ended. A failure names the volumes that are left."""
+    gone = {(one.node_id, one.name, one.generation_id) for one in removed}
+    left = [
+        one for one in request.volumes if (one.node_id, one.name, one.generation_id) not in gone
+    ]
+    record = _describe_places(view, caller, request, left or request.volumes)
+    record.result = api.AUDIT_RESULT_FAILED if left else api.AUDIT_RESULT_SUCCEEDED
+    return record
+
+
+def _describe_places(
+    view: View,
+    caller: api.Caller,
+    request: api.RemoveVolumesRequest,
+    places: Sequence[api.VolumePlace],
+) -> api.AuditRecord:
+    details = ", ".join(one.name or f"generation {one.generation_id}" for one in places)
+    record = _new_record(caller, stacks_named_by(view, request), details)
+    if places and not any(one.name for one in places):
+        record.action = "volume generation rm"
     return record
 
 

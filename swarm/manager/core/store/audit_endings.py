@@ -38,7 +38,6 @@ class Work(StrEnum):
     STACK_ROLLBACK = "release"
     # Only the failure of an update gets a record, because most updates succeed.
     UPDATE = "update"
-    # A deployment's release gets a record only if it has failed from the start.
     DEPLOYMENT = "deployment"
 
     def key_of(self, row_id: str) -> str:
@@ -87,20 +86,19 @@ def find_endings(
 
 
 def find_instant_endings(view: View, keys: Iterable[str]) -> Iterator[Ending]:
-    """Yield the work that ends with its request: an empty node's drain, and a deployment."""
+    """Yield the work that ends with its request: an empty node's drain, or a failed release."""
     for kind, _, row_id in (key.partition(":") for key in keys):
         if kind == Work.DRAIN:
             yield from _end_drain(view, row_id)
         elif kind == Work.DEPLOYMENT:
-            yield _end_deployment(view, row_id)
+            yield from _end_deployment(view, row_id)
 
 
-def _end_deployment(view: View, release_id: str) -> Ending:
-    key, release = Work.DEPLOYMENT.key_of(release_id), view.get(api.Release, release_id)
-    if release is None or not (names := list_paused_services(view, release)):
-        return Ending(key)
-    details = f"release {release.number}: the update of {names[0]} is still paused"
-    return Ending(key, api.AUDIT_RESULT_FAILED, details)
+def _end_deployment(view: View, release_id: str) -> Iterator[Ending]:
+    release = view.get(api.Release, release_id)
+    if release is not None and (names := list_paused_services(view, release)):
+        details = f"release {release.number}: the update of {names[0]} is still paused"
+        yield Ending(Work.DEPLOYMENT.key_of(release_id), api.AUDIT_RESULT_FAILED, details)
 
 
 def list_paused_services(view: View, release: api.Release) -> list[str]:
@@ -132,6 +130,8 @@ def _end_release(release: api.Release, is_removed: bool) -> Iterator[Ending]:
     if is_removed or release.result.state != api.RELEASE_STATE_IN_PROGRESS:
         result = _RESULT_BY_RELEASE_STATE.get(release.result.state, api.AUDIT_RESULT_CANCELLED)
         yield Ending(Work.STACK_ROLLBACK.key_of(release.id), result, describe_rollback(release))
+        details = f"release {release.number} of stack {release.stack}"
+        yield Ending(Work.DEPLOYMENT.key_of(release.id), result, details)
 
 
 def describe_rollback(release: api.Release) -> str:

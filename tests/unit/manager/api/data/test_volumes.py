@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 import asyncio
+from contextlib import suppress
 from types import SimpleNamespace
 from typing import TYPE_CHECKING, Any, cast
 
@@ -14,11 +15,15 @@ from swarm.manager.agents import NodeVolumes
 from swarm.manager.api.data.volumes import VolumeMethods
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.store import Draft, Store
+from swarm.model.cluster.users import name_result
+from swarm.model.messages import copy_with
+from tests.support.users import ROOT
 
 if TYPE_CHECKING:
     from collections.abc import Mapping, Sequence
 
 NOTHING = cast("Any", None)
+CALLER = copy_with(ROOT, method="RemoveVolumes")
 
 
 class Nodes:
@@ -45,7 +50,14 @@ def nodes() -> Nodes:
 
 
 @pytest.fixture
-def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
+def records() -> list[api.AuditRecord]:
+    return []
+
+
+@pytest.fixture
+def methods(
+    nodes: Nodes, records: list[api.AuditRecord], monkeypatch: pytest.MonkeyPatch
+) -> VolumeMethods:
     """Return the volume API of a cluster in which a service with 0 replicas mounts "rows"."""
     store = Draft(Store())
     for key in ("n1", "n2"):
@@ -58,9 +70,11 @@ def methods(nodes: Nodes, monkeypatch: pytest.MonkeyPatch) -> VolumeMethods:
     row.spec.task.container.mounts.append(api.Mount(type=api.MOUNT_TYPE_VOLUME, source="rows"))
     store.create(row)
     manager = SimpleNamespace(store=store, read=lambda _: asyncio.sleep(0))
-    forwarding = SimpleNamespace(on_leader=lambda _, request, here, _name: here(request, "user"))
+    forwarding = SimpleNamespace(on_leader=lambda _, request, here, _name: here(request, CALLER))
     made = VolumeMethods(cast("Any", manager), cast("Any", forwarding), cast("Any", nodes))
-    monkeypatch.setattr(made, "commit", lambda *_: asyncio.sleep(0))
+    monkeypatch.setattr(
+        made, "commit", lambda _, _id, build: asyncio.sleep(0, records.append(build().audit))
+    )
     monkeypatch.setattr(made, "read", lambda _: asyncio.sleep(0))
     return made
 
@@ -97,6 +111,26 @@ async def test_one_volume_in_use_blocks_the_whole_removal(
     with pytest.raises(InvalidRequest, match=r"remove rows: volume is in use - \[service db\]"):
         await methods.RemoveVolumes(request("old", "rows", dangling=False), NOTHING)
     assert nodes.asked == []
+
+
+@pytest.mark.parametrize(
+    ("places", "expected"),
+    [
+        ([{"name": "old", "node_id": "n1"}], "volume rm | succeeded | old"),
+        ([{"name": "rows", "node_id": "n1"}], "volume rm | failed | rows"),
+        (
+            [{"name": "old", "node_id": "n1"}, {"name": "away", "node_id": "n2"}],
+            "volume rm | failed | away",
+        ),
+        ([{"generation_id": "g", "node_id": "n2"}], "volume generation rm | failed | generation g"),
+    ],
+)
+async def test_audit_record_says_how_a_removal_has_ended(
+    methods: VolumeMethods, records: list[api.AuditRecord], places: list[Any], expected: str
+) -> None:
+    with suppress(InvalidRequest):
+        await methods.RemoveVolumes(api.RemoveVolumesRequest(volumes=places), NOTHING)
+    assert [f"{one.action} | {name_result(one)} | {one.details}" for one in records] == [expected]
 
 
 async def test_volume_on_a_down_node_is_not_reported_removed(methods: VolumeMethods) -> None:

@@ -298,14 +298,13 @@ def test_former_stack_sees_no_later_change_of_a_service(cluster: SmallCluster) -
     assert "shop" not in store.audit.all_records()[-1].to_message().stacks
 
 
-@pytest.mark.parametrize("method", ["RecordAdvice", "RemoveVolumes"])
-def test_bookkeeping_is_hidden_unless_it_is_refused(cluster: SmallCluster, method: str) -> None:
-    store, caller = cluster.store, copy_with(ROOT, method=method)
+def test_bookkeeping_is_hidden_unless_it_is_refused(cluster: SmallCluster) -> None:
+    store, caller = cluster.store, copy_with(ROOT, method="RecordAdvice")
     assert audit.is_bookkeeping(audit.describe_transaction(store, caller, api.Transaction()))
     assert not audit.is_bookkeeping(audit.describe_refusal(store, caller, None, ""))
 
 
-def test_removal_of_a_volume_is_shown(cluster: SmallCluster) -> None:
+def test_removal_of_a_volume_is_only_started(cluster: SmallCluster) -> None:
     caller = copy_with(ROOT, method="RemoveVolumes")
     request = api.RemoveVolumesRequest(volumes=[{"name": "a"}])
-    assert not audit.is_bookkeeping(audit.describe_call(cluster.store, caller, request))
+    assert audit.describe_call(cluster.store, caller, request).result == api.AUDIT_RESULT_STARTED

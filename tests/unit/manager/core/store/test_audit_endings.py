@@ -160,12 +160,23 @@ def test_rollback_of_a_stack_gets_its_result(behaviour: str, ending: str) -> Non
 @pytest.mark.parametrize(
     ("action", "words"), [("PAUSE", "has paused"), ("ROLLBACK", "is rolled back")]
 )
-def test_only_a_failed_update_gets_a_second_record(action: str, words: str) -> None:
+def test_failed_update_gets_a_record_immediately(action: str, words: str) -> None:
     cluster = with_two_releases()
-    assert [line.split(" | ")[1] for line in last_records(cluster, 9)] == ["ok", "ok"]
+    results = [line.split(" | ")[1] for line in last_records(cluster, 9)]
+    assert results == ["started", "succeeded"] * 2
     assert not cluster.store.audit.number_by_awaited
     deploy(cluster, "crashes", failure_action=f"UPDATE_FAILURE_ACTION_{action}")
     assert last_records(cluster, 1) == [f"stack deploy | failed | g_web: the update {words}"]
+
+
+def test_release_that_fails_without_an_update_is_never_ok() -> None:
+    cluster = ProgramsCluster()
+    deploy(cluster, "crashes")
+    assert last_records(cluster, 9) == [
+        "stack deploy | started | release 1; g_web: created with image crashes"
+    ]
+    deploy(cluster, "runs:1")
+    assert last_records(cluster, 9)[1] == "stack deploy | failed | release 1 of stack g"
 
 
 def test_manager_from_a_snapshot_awaits_the_same_work(monkeypatch: pytest.MonkeyPatch) -> None:
@@ -197,9 +208,10 @@ def test_replaced_rollback_is_not_cancelled() -> None:
     built, _ = stack_rollback.rollback(cluster.store, request, cluster.ids, cluster.now_ns, "")
     ask(cluster, "RollbackStack", built, wait_s=0)
     deploy(cluster, "runs:3")
-    assert last_records(cluster, 2) == [
+    assert last_records(cluster, 3) == [
         "stack rollback | replaced | rollback of stack g to release 1",
-        "stack deploy | ok | release 4; g_web: image runs:1 -> runs:3",
+        "stack deploy | started | release 4; g_web: image runs:1 -> runs:3",
+        "stack deploy | succeeded | release 4 of stack g",
     ]
 
 
@@ -209,7 +221,8 @@ def test_release_next_to_a_paused_update_fails(level: int) -> None:
     deploy(cluster, "crashes")
     cluster.apply([objects.replace(copy_with(cluster.store.cluster(), feature_level=level), "")])
     deploy(cluster, "runs:1", name="g_other")
-    expected = ["stack deploy | ok | release 4; g_other: created with image runs:1"]
+    result = "started" if level == AUDIT_ENDING_LEVEL else "ok"
+    expected = [f"stack deploy | {result} | release 4; g_other: created with image runs:1"]
     if level == AUDIT_ENDING_LEVEL:
         expected += ["stack deploy | failed | release 4: the update of g_web is still paused"]
     assert last_records(cluster, len(expected)) == expected
