@@ -305,3 +305,18 @@ def test_unchanged_service_starts_after_its_database(monkeypatch):
         assert release_of(cluster) == set()
     cluster.pass_time(12)
     assert state_of(cluster) == ({"v1"}, ["row"], 3)
+
+
+def test_cut_off_task_stops_and_costs_no_later_write():
+    cluster = after_bad_release()
+    (cut_off,) = (
+        task
+        for task in list_tasks(cluster, "g_app")
+        if task.node_id == "b" and not is_terminal(task)
+    )
+    cluster.lose("b")
+    assert cluster.roll_back_with_data().error == ""
+    cluster.rows().append("new")
+    cluster.bring_back("b")
+    assert cluster.store.task(cut_off.id).status.state == api.TASK_STATE_SHUTDOWN
+    assert state_of(cluster) == ({"v1"}, ["row", "new"], 3)
