@@ -1,7 +1,7 @@
 """Deploys the add-on monitoring without a registry, and asks its Prometheus.
 
 The stack's images are replaced with images of the same names that run Debian's programs. Debian has
-no Grafana, so that container only sleeps.
+no Grafana, so that container only opens its port.
 """
 
 from __future__ import annotations
@@ -38,7 +38,7 @@ _ENTRYPOINT_BY_SERVICE = {
         "/usr/bin/prometheus-node-exporter",
         "--collector.filesystem.fs-types-exclude=^$",
     ],
-    "grafana": ["/usr/bin/busybox", "sleep", "inf"],
+    "grafana": ["/usr/bin/busybox", "httpd", "-f", "-p", "3000"],
 }
 
 

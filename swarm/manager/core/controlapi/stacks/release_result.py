@@ -36,6 +36,8 @@ from swarm.model.time.durations import NS_PER_SECOND
 _ERROR_WIDTH_MAX = 60
 # A task accepts connections for 0.2 s after its node has learnt that it must stop.
 _DRAINED_AFTER_NS = 2 * NS_PER_SECOND
+# A program that listens nowhere may be migrating its data. A script waits five minutes by default.
+_SILENT_START_MAX_NS = 240 * NS_PER_SECOND
 _SUCCEEDED = api.ReleaseResult(state=api.RELEASE_STATE_SUCCEEDED)
 _STARTED_NOTHING = api.ReleaseResult(
     state=api.RELEASE_STATE_UNFINISHED, reason="it started nothing"
@@ -128,12 +130,16 @@ class Judgement:
 
 def _judge_ports(criteria: Criteria, health: ServiceHealth) -> api.ReleaseResult:
     """Judge a service by whether its published ports lead to its program."""
-    name, statuses = criteria.view.service.name, [one.task.status for one in health.replicas]
-    if any(is_unreachable(criteria.view.spec, status.closed_ports) for status in statuses):
-        return _failed(f"{name} listens on none of its published ports")
-    if any(status.awaits_ports for status in statuses):
-        return _in_progress(f"{name} doesn't listen on a published port yet")
-    return _SUCCEEDED
+    name, result = criteria.view.service.name, _SUCCEEDED
+    for task in (replica.task for replica in health.replicas):
+        closed = task.status.closed_ports
+        is_closed = is_unreachable(criteria.view.spec, closed)
+        is_late = criteria.now_ns - task.running_at_ns >= _SILENT_START_MAX_NS
+        if is_closed and (closed.others or closed.local_targets or is_late):
+            return _failed(f"{name} listens on none of its published ports")
+        if is_closed or task.status.awaits_ports:
+            result = _in_progress(f"{name} doesn't listen on a published port yet")
+    return result
 
 
 def _drained_at_ns(view: View, criteria: Criteria) -> int:

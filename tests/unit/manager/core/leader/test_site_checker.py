@@ -375,6 +375,11 @@ def test_release_needs_one_of_the_published_ports(shop):
     assert shop.check().result.reason == "api doesn't listen on a published port yet"
     assert shop.results()[2] == IN_PROGRESS
     report(shop, "api", closed_ports={"targets": [80], "are_all": True})
+    assert shop.results()[2] == IN_PROGRESS
+    report(shop, "api", closed_ports={"targets": [80], "are_all": True, "others": [3000]})
+    assert shop.results()[2] == FAILED
+    shop.clock_set_s += 240
+    report(shop, "api", closed_ports={"targets": [80], "are_all": True})
     assert shop.check().result.state == shop.results()[2] == FAILED
     assert shop.check().problems[0].text.startswith("Nothing listens on port 80")
     report(shop, "api")
