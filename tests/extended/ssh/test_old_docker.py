@@ -2,14 +2,11 @@
 
 import pytest
 
+from tests.support.ssh.faults import start_docker
 from tests.support.ssh.releases import NEXT, OLD
 from tests.support.ssh.site import start_site
 from tests.support.waiting import until
 
-START_DOCKER = """
-setsid dockerd --data-root /var/tmp/docker </dev/null >/var/log/dockerd.log 2>&1 &
-until docker info; do kill -0 $!; sleep 0.2; done
-"""
 CREATE_DB = """swarmctl service create -q --name db --constraint node.hostname==n2 -p 8080:8000 \
     --mount type=volume,target=/data swarm/demo"""
 UPGRADE = "swarmctl cluster upgrade --password-file <(echo correct horse battery)"
@@ -19,7 +16,7 @@ UPGRADE = "swarmctl cluster upgrade --password-file <(echo correct horse battery
 def test_old_anonymous_volume_outlives_upgrade_and_removal() -> None:
     with start_site("n1", "n2", version=OLD) as site:
         n2 = site["n2"]
-        n2.shell(START_DOCKER)
+        start_docker(n2)
         site.run("swarmctl init ssh://root@n{1,2}")
         site.run(f"{CREATE_DB}; swarmctl exec db sh -c 'echo kept >/data/note'")
         starts = "docker inspect --format '{{.Id}} {{.State.StartedAt}}' $(docker ps -q)"

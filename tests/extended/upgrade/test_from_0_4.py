@@ -2,46 +2,48 @@
 
 from __future__ import annotations
 
-import re
 import shutil
-import subprocess
 import threading
 import time
 from collections.abc import Generator, Iterator
 from contextlib import contextmanager
-from itertools import product
 from pathlib import Path
 
 import pytest
 
-from swarm.version import VERSION
 from tests.support.https.site import DOMAIN
-from tests.support.images.debian import write_postgres_image, write_shop_images
+from tests.support.images.debian import write_postgres_image
 from tests.support.images.registry import publish
-from tests.support.loopback.shop import copy_shop
-from tests.support.networks.lab import Node
-from tests.support.ssh.faults import find_processes, stop_swarmd
-from tests.support.ssh.internet import serve_internet
-from tests.support.ssh.site import LOG, SshSite, start_site
-from tests.support.volumes.s3 import PASSWORD, S3
-from tests.support.waiting import until
+from tests.support.ssh.faults import stop_swarmd
+from tests.support.ssh.site import SshSite
+from tests.support.upgrades.shop import (
+    ADD_TARGET,
+    DEPLOY,
+    HASH,
+    NEW,
+    PROTECTED,
+    SECOND_SHOP,
+    UPGRADE,
+    await_passwords,
+    await_standby,
+    check_daemon_logs,
+    count_orders,
+    find_database,
+    list_certificates,
+    list_images,
+    order,
+    prepare_site,
+    take_over,
+    visit,
+)
 
 pytestmark = pytest.mark.timeout(3000)
 
-NEW = VERSION.partition("+")[0]
-UPGRADE = "swarmctl cluster upgrade --password-file password"
 INSTALL = "/root/deploy/install.sh --wheel /root/*.whl"
 PACK_RELEASE = """
 from swarm.client.machines.software import pack_release
 open("release.tgz", "wb").write(pack_release())
 """
-DEPLOY = "cd shop; swarmctl stack deploy -c compose.yaml -c site.yaml shop"
-DOMAINS = [f"{name}.{DOMAIN}" for name in ("www", "admin", "wiki")]
-# Each of these requests needs the password. The web server would answer /health without it.
-PROTECTED = [f"https://{name}/health" for name in (DOMAIN, *DOMAINS)]
-LOGIN = "anna:secret"
-HASH = "{SHA}5en6G6MezRroT3XKqkdPOmY/BfQ="
-SECOND_SHOP = "<<: {build: app, secrets: [db_password], environment: [PGHOST=db, PGUSER=shop]}"
 # This has the three ways to a password that 0.4.0 knew: for a path, for a domain, and by hand.
 OLD_SITE = f"""
 services:
@@ -93,44 +95,16 @@ ssh-keygen -q -t ed25519 -N '' -f shop/settings/key
 swarmctl init ssh://root@n1 ssh://root@n2 ssh://anna@n3
 swarmctl addon enable https --yes
 ({DEPLOY})
-echo {PASSWORD} >password
-swarmctl backup target add --password-file password --env-file keys.env offsite %s
+{ADD_TARGET}
 """
 
 
 @pytest.fixture
 def site(tmp_path: Path) -> Iterator[SshSite]:
     """Yield three machines on which 0.4.0 runs the shop with HTTPS and backups."""
-    (tmp_path / "s3").mkdir()
-    with (
-        start_site("n1", "n2", "n3", version="0.4.0", others=["outside", "bucket"]) as site,
-        serve_internet(site, tmp_path),
-        S3(Node.on_machine(site.others["bucket"]), tmp_path / "s3") as s3,
-    ):
-        laptop = site.laptop
-        for machine, node in product((site.others["outside"], laptop), site.nodes.values()):
-            machine.shell(f"echo {node.address} {' '.join(DOMAINS)} >>/etc/hosts")
-        for archive in write_shop_images(tmp_path):
-            publish(tmp_path / "hub", archive, "library/")
-        (copy_shop(laptop.path("/home/anna/shop")) / "site.yaml").write_text(OLD_SITE)
-        laptop.path("/home/anna/keys.env").write_text(s3.format_keys("swarm"))
-        laptop.shell("chown -R anna /home/anna")
-        site.run(OPEN_SHOP % s3.location)
+    with prepare_site(tmp_path, "0.4.0", ["n1", "n2", "n3"], OLD_SITE) as site:
+        site.run(OPEN_SHOP)
         yield site
-
-
-def visit(site: SshSite, url: str, options: str = "") -> list[str]:
-    """Return each node's status for a request, or 000 if it has no answer."""
-    curl = f"curl -s --retry 0 -m 2 -o /dev/null -w '%{{http_code}} ' {options} {url}"
-    script = "".join(f"{curl} --connect-to ::{n.address}: || :;" for n in site.nodes.values())
-    return subprocess.check_output(site.command(script), text=True).split()
-
-
-def await_passwords(site: SshSite, urls: list[str]) -> None:
-    def is_protected(url: str) -> bool:
-        return set(visit(site, url)) == {"401"} and set(visit(site, url, f"-u {LOGIN}")) == {"200"}
-
-    until(lambda: all(map(is_protected, urls)), saying="the pages ask for their password")
 
 
 @contextmanager
@@ -154,32 +128,8 @@ def watching_passwords(site: SshSite) -> Generator[None]:
     assert not leaks
 
 
-def order(site: SshSite) -> None:
-    site.run(f"curl -fsS -X POST https://{DOMAIN}/order/1")
-
-
-def count_orders(site: SshSite) -> int:
-    return sum(map(int, re.findall(r"(\d+) sold", site.run(f"curl -fsS https://{DOMAIN}/"))))
-
-
-def list_images(site: SshSite) -> set[str]:
-    running = "--no-trunc --filter desired-state=running --format '{{.Image}}'"
-    return set(site.run(f"swarmctl stack ps {running} shop").split())
-
-
-def list_certificates(site: SshSite) -> list[str]:
-    read = "curl -sS -o /dev/null -w '%{certs}' https://$name/ | grep -m1 'Serial Number'"
-    return site.run(f"for name in {DOMAIN} {' '.join(DOMAINS)}; do {read}; done").splitlines()
-
-
 def read_files(site: SshSite) -> str:
     return site.run("swarmctl exec -u 0 shop_web.1 cat /settings/motd /settings/key")
-
-
-def find_database(site: SshSite) -> dict[str, list[str]]:
-    """Map the name of the database's machine to its processes."""
-    found = {name: find_processes(node, "bin/postgres -c") for name, node in site.nodes.items()}
-    return {name: processes for name, processes in found.items() if processes}
 
 
 def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
@@ -187,7 +137,7 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     order(site)
     site.run("swarmctl backup create")
     order(site)
-    until(lambda: " s old" in site.run("swarmctl volume ls"), saying="the standby has a copy")
+    await_standby(site)
     before = list_images(site), list_certificates(site), read_files(site), find_database(site)
     assert "welcome" in before[2]
     assert "PRIVATE KEY" in before[2]
@@ -227,16 +177,10 @@ def test_upgrade_from_0_4_loses_nothing(site: SshSite, tmp_path: Path) -> None:
     await_passwords(site, [f"https://{name}.{DOMAIN}/health" for name in ("admin", "wiki")])
     assert set(visit(site, f"https://www.{DOMAIN}/")) == {"404"}
     assert (list_images(site), read_files(site)) == (before[0], before[2])
-    for node in site.nodes.values():
-        assert "Traceback" not in node.path(LOG).read_text()
+    check_daemon_logs(site)
 
     # The standby and the backup are those that 0.4.0 has made.
-    (victim,) = find_database(site)
-    site.nodes.pop(victim).cut_power()
-    explain = "swarmctl explain cluster || :"
-    until(lambda: "swarmctl volume move shop" in site.run(explain), saying="the data waits")
-    site.run("swarmctl volume move --force shop")
-    until(lambda: set(visit(site, f"https://{DOMAIN}/")) == {"200"}, 300, "the standby serves")
+    take_over(site)
     assert count_orders(site) == 2
     site.run("swarmctl backup restore --force shop")
     assert count_orders(site) == 1

@@ -15,7 +15,7 @@ from deploy.demo.images import UNUSED_PYTHON, write_image
 from tests.support.needs import find_program
 from tests.support.paths import ROOT
 
-_REQUIREMENTS = ROOT / "deploy/certificates/requirements.txt"
+_CERTIFICATES = ROOT / "deploy/certificates"
 # These are the packages' commands, and the thousands of files that only Route 53 needs.
 _UNUSED = re.compile(r"\.\./|botocore/")
 
@@ -30,7 +30,7 @@ def load_images(load: Callable[[Path], object], root: str = "", *, is_bare: bool
         archive = Path(folder, "image.tar")
         write_traefik_image(archive)
         load(archive)
-        _write_python_image(archive, root, is_bare)
+        write_python_image(archive, root, is_bare=is_bare)
         load(archive)
 
 
@@ -51,19 +51,24 @@ def write_keepalived_base(archive: Path) -> None:
     write_image(archive, "debian:trixie-slim", programs, {"usr/bin/apt-get": "#!/bin/sh"}, config)
 
 
-def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
+def write_python_image(
+    archive: Path, root: str, *, is_bare: bool, source: Path = _CERTIFICATES
+) -> None:
+    """Write the base image for the Dockerfile and the requirements.txt in the folder `source`."""
+    requirements = source / "requirements.txt"
+    (reference,) = re.findall(r"BASE=docker.io/library/(\S+)", (source / "Dockerfile").read_text())
     python, library = Path(sys.executable).resolve(), Path(sysconfig.get_path("stdlib")).resolve()
     files = [python, *(p for p in library.rglob("*") if not UNUSED_PYTHON.search(str(p)))]
     installed, wheels = ["pip"], archive.with_name("wheels")
     if is_bare:
-        download = ["pip", "download", "-q", "--only-binary=:all:", "-r", _REQUIREMENTS]
+        download = ["pip", "download", "-q", "--only-binary=:all:", "-r", requirements]
         subprocess.run([sys.executable, "-m", *download, "-d", wheels], check=True)
         # The image's tar format allows only short names, so each wheel keeps one platform tag.
         for wheel in list(wheels.iterdir()):
             wheel.rename(wheels / re.sub(r"\.manylinux\w+", "", wheel.name))
         files += [*wheels.iterdir(), *_list_wheel_libraries()]
     else:
-        installed += re.findall(r"(?m)^([\w-]+)==", _REQUIREMENTS.read_text())
+        installed += re.findall(r"(?m)^([\w-]+)==", requirements.read_text())
     for package in (one for name in installed for one in distributions(name=name)):
         files += [Path(p.locate()) for p in package.files or () if not _UNUSED.match(str(p))]
     scripts = {
@@ -77,7 +82,7 @@ def _write_python_image(archive: Path, root: str, is_bare: bool) -> None:
         "REQUESTS_CA_BUNDLE=/root.crt",
         *("PIP_BREAK_SYSTEM_PACKAGES=1", "PIP_NO_INDEX=1", f"PIP_FIND_LINKS={wheels}"),
     ]
-    write_image(archive, "python:3.15-slim", files, scripts, {"Env": variables})
+    write_image(archive, reference, files, scripts, {"Env": variables})
 
 
 def _list_wheel_libraries() -> list[Path]:

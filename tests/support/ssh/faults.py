@@ -39,6 +39,13 @@ def start_swarmd(node: Machine) -> None:
         until swarmctl info; do kill -0 $!; done""")
 
 
+def start_docker(node: Machine) -> None:
+    # Only this folder survives a reboot and isn't on an overlay, which Docker's layers can't use.
+    node.shell("""setsid dockerd --data-root /var/lib/swarm/.docker \\
+            </dev/null >>/var/log/dockerd.log 2>&1 &
+        until docker info; do kill -0 $!; sleep 0.2; done""")
+
+
 def drop_packets(node: Machine, packets: str) -> None:
     """Let the machine's firewall drop the incoming packets that match this rule of nft."""
     chain = f"chain input {{ type filter hook input priority 0; {packets} drop; }}"

@@ -14,8 +14,11 @@ from tests.support.ssh.site import SshSite
 
 
 @contextmanager
-def serve_internet(site: SshSite, folder: Path, caddy_sites: str = "") -> Generator[None]:
-    """Serve the images of the add-on https, and those that you `publish` in `folder`/hub."""
+def serve_internet(site: SshSite, folder: Path, caddy_sites: str = "") -> Generator[str]:
+    """Serve the images of the add-on https, and those that you `publish` in `folder`/hub.
+
+    Yield the root certificate of these servers.
+    """
     machines = (site.others["outside"], site.laptop, *site.nodes.values())
     outside, laptop, *nodes = map(Node.on_machine, machines)
     root = replace_internet(outside, nodes, laptop, caddy_sites)
@@ -26,4 +29,4 @@ def serve_internet(site: SshSite, folder: Path, caddy_sites: str = "") -> Genera
         with enter_network(outside.process):
             cleanup.enter_context(serve_registry(folder / "hub", ("127.0.0.1", REGISTRY_PORT)))
         load_images(lambda image: publish(folder / "hub", image, "library/"), root, is_bare=True)
-        yield
+        yield root

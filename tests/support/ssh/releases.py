@@ -2,18 +2,24 @@
 
 from __future__ import annotations
 
+import re
 import shutil
 import subprocess
 import sys
 import tempfile
 from pathlib import Path
 
+from packaging.requirements import Requirement
+
 from tests.support.paths import ROOT
 
 # NEXT has a higher feature level, like a release with a new feature.
 OLD, NEXT = "1.0.0", "1.1.0"
 # The commit from which `make release` has built each release.
-COMMIT_BY_RELEASE = {"0.4.0": "3fa3ce21552b8565720dd410b052cb46c98d514d"}
+COMMIT_BY_RELEASE = {
+    "0.4.0": "3fa3ce21552b8565720dd410b052cb46c98d514d",
+    "0.5.0": "6f5a3e143eb7f61ba53a9e586c6f1cb7e603af2b",
+}
 CRASH = "This swarmd is broken on purpose."
 _SOURCES = ("swarm", "deploy", "tools", "pyproject.toml", "README.md", "requirements.txt")
 # This swarmd passes every check before the switch, because it fails only as a daemon.
@@ -24,6 +30,26 @@ def main(working_main=main):
         sys.exit("{CRASH}")
     return working_main()
 """
+
+
+def read_released(version: str, path: str) -> str:
+    """Return a file of a real release."""
+    show = ["git", "show", f"{COMMIT_BY_RELEASE[version]}:{path}"]
+    return subprocess.check_output(show, cwd=ROOT, text=True)
+
+
+def download_packages(folder: Path, version: str, python: str) -> None:
+    """Download the wheels that a real release has locked for this version of Python."""
+    lines = re.findall(r"(?m)^\w[^\\\n]*", read_released(version, "requirements.txt"))
+    # pip would evaluate the markers for the Python that runs it.
+    target = {"python_version": python, "python_full_version": f"{python}.0"}
+    pins = [
+        f"{one.name}{one.specifier}"
+        for one in map(Requirement, lines)
+        if not one.marker or one.marker.evaluate(target)
+    ]
+    download = ["pip", "download", "-q", "--no-deps", "--only-binary=:all:", "-d", folder]
+    subprocess.run([sys.executable, "-m", *download, "--python-version", python, *pins], check=True)
 
 
 def build_wheel(folder: Path, version: str = NEXT, *, is_broken: bool = False) -> Path:

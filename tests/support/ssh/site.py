@@ -23,11 +23,12 @@ from pathlib import Path
 from tests.support.linux.machines import NEW_BOOT_ID, Machine, Machines
 from tests.support.needs import require
 from tests.support.paths import ROOT
-from tests.support.ssh.releases import NEXT, build_wheel
+from tests.support.ssh.releases import COMMIT_BY_RELEASE, NEXT, build_wheel, download_packages
 from tests.support.waiting import until
 
 _CACHE = Path("/var/cache/swarm-ssh")
 _MAKE_SYSTEMS = Path(__file__).with_name("make-systems")
+_SYSTEM_PYTHON = "3.11"  # make-systems installs Debian 12
 # This limit only catches hangs. Several machines may be installing packages.
 _STEP_TIMEOUT_S = 600.0
 _ADD_ANNA = "useradd --create-home --shell /bin/bash --password '*' anna"
@@ -137,10 +138,12 @@ class SshSite:
         until(lambda: set(self.list_nodes("Status").values()) == {"Ready"}, saying="all are ready")
 
     def install_swarmctl(self, version: str = NEXT, *, is_broken: bool = False) -> None:
-        """Install this checkout on the laptop as a release, and delete its wheel."""
+        """Install a real release or this checkout on the laptop, and delete its wheel."""
         build_wheel(self.laptop.path("/root"), version, is_broken=is_broken)
         self.laptop.shell("""
             /opt/swarmctl/bin/pip install -q --no-deps --force-reinstall /root/*.whl
+            # Releases depend on different packages.
+            /opt/swarmctl/bin/pip install -q /root/*.whl
             rm /root/*.whl
             ln -sf /opt/swarmctl/bin/swarmctl /usr/local/bin/""")
 
@@ -155,6 +158,8 @@ def start_site(
     """
     require("root", "debootstrap", "rsync")
     cache = _provide_systems()
+    if version in COMMIT_BY_RELEASE:
+        download_packages(cache / "packages/python", version, _SYSTEM_PYTHON)
     systems = {name: cache / ("bare" if name in bare else "prepared") for name in names}
     systems["laptop"] = cache / "laptop"
     with closing(Machines([*systems, *others], [cache / "packages"], systems)) as machines:

@@ -1,1 +1,1 @@
-"""The data that each release leaves in tests/upgrades, and the code that writes and reads it."""
+"""Clusters of older releases, and the data that each release leaves in tests/upgrades."""
