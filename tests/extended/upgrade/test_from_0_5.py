@@ -164,6 +164,7 @@ def finish_upgrade(site: SshSite) -> None:
 def deploy_edit(site: SshSite) -> None:
     """Deploy new code and a new page. The files that the wiki has written must stay."""
     site.run(EDIT + DEPLOY)
+    site.run("swarmctl stack promote shop")
     assert "Second" in site.run(f"curl -fsS https://{DOMAIN}/")
     assert read_pages(site) == ["hello", *PAGES[1:]]
     await_passwords(site, PROTECTED)
