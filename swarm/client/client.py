@@ -244,7 +244,7 @@ class Nodes(Collection[api.NodeView]):
 
     def measure_disks(self) -> Iterator[api.NodeDiskUsage]:
         """Yield what uses the disk of each node. A node that wasn't measured has an `error`."""
-        request = api.DiskUsageRequest()
+        request = api.DiskUsageRequest(kinds=api.DiskItemKind.values())
         return self._connection.follow(lambda s: s.control.DiskUsage, request, resume=False)
 
 

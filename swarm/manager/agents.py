@@ -409,11 +409,13 @@ class NodeVolumes:
         return await self._agents.ask(self._agents.addresses(node_ids), ask, _PROGRESS_TIMEOUT_S)
 
 
-async def measure_disks(agents: Agents) -> dict[str, api.NodeDiskUsage]:
+async def measure_disks(
+    agents: Agents, request: api.DiskUsageRequest
+) -> dict[str, api.NodeDiskUsage]:
     """Return the disk usage of each node that answers, keyed by node id."""
 
     async def ask(channel: grpc.aio.Channel, _node_id: str) -> api.NodeDiskUsage:
-        usage = await DiskNodeStub(channel).Measure(api.DiskUsageRequest(), timeout=NODE_WORK_S_MAX)
+        usage = await DiskNodeStub(channel).Measure(request, timeout=NODE_WORK_S_MAX)
         clamp_message(usage, FROM_NODE)
         return usage
 

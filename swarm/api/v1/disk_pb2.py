@@ -24,27 +24,27 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/disk.proto\x12\x0cswarm.api.v1\"R\n\x04\x44isk\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x12\n\nused_bytes\x18\x02 \x01(\x04\x12\x12\n\nfree_bytes\x18\x03 \x01(\x04\x12\x14\n\x0cused_percent\x18\x04 \x01(\r\"\xaf\x01\n\x08\x44iskItem\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.swarm.api.v1.DiskItemKind\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06stacks\x18\x04 \x03(\t\x12\x12\n\nsize_bytes\x18\x05 \x01(\x04\x12\x14\n\x0cshared_bytes\x18\x06 \x01(\x04\x12\x0e\n\x06in_use\x18\x07 \x01(\x08\x12\x15\n\rconfig_digest\x18\x08 \x01(\t\"\x12\n\x10\x44iskUsageRequest\"\x8b\x01\n\rNodeDiskUsage\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12!\n\x05\x64isks\x18\x04 \x03(\x0b\x32\x12.swarm.api.v1.Disk\x12%\n\x05items\x18\x05 \x03(\x0b\x32\x16.swarm.api.v1.DiskItem\"B\n\x10PruneNodeRequest\x12\x11\n\timage_ids\x18\x01 \x03(\t\x12\x0e\n\x06\x63\x61\x63hes\x18\x02 \x01(\x08\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\",\n\x11PruneNodeResponse\x12\x17\n\x0freclaimed_bytes\x18\x01 \x01(\x04*\xb8\x01\n\x0c\x44iskItemKind\x12\x18\n\x14\x44ISK_ITEM_KIND_IMAGE\x10\x00\x12\x1c\n\x18\x44ISK_ITEM_KIND_CONTAINER\x10\x01\x12\x19\n\x15\x44ISK_ITEM_KIND_VOLUME\x10\x02\x12\x1e\n\x1a\x44ISK_ITEM_KIND_BUILD_CACHE\x10\x03\x12\x1c\n\x18\x44ISK_ITEM_KIND_SNAPSHOTS\x10\x04\x12\x17\n\x13\x44ISK_ITEM_KIND_LOGS\x10\x05\x32\x9c\x01\n\x08\x44iskNode\x12\x46\n\x07Measure\x12\x1e.swarm.api.v1.DiskUsageRequest\x1a\x1b.swarm.api.v1.NodeDiskUsage\x12H\n\x05Prune\x12\x1e.swarm.api.v1.PruneNodeRequest\x1a\x1f.swarm.api.v1.PruneNodeResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/disk.proto\x12\x0cswarm.api.v1\"R\n\x04\x44isk\x12\x0c\n\x04path\x18\x01 \x01(\t\x12\x12\n\nused_bytes\x18\x02 \x01(\x04\x12\x12\n\nfree_bytes\x18\x03 \x01(\x04\x12\x14\n\x0cused_percent\x18\x04 \x01(\r\"\xaf\x01\n\x08\x44iskItem\x12(\n\x04kind\x18\x01 \x01(\x0e\x32\x1a.swarm.api.v1.DiskItemKind\x12\n\n\x02id\x18\x02 \x01(\t\x12\x0c\n\x04name\x18\x03 \x01(\t\x12\x0e\n\x06stacks\x18\x04 \x03(\t\x12\x12\n\nsize_bytes\x18\x05 \x01(\x04\x12\x14\n\x0cshared_bytes\x18\x06 \x01(\x04\x12\x0e\n\x06in_use\x18\x07 \x01(\x08\x12\x15\n\rconfig_digest\x18\x08 \x01(\t\"=\n\x10\x44iskUsageRequest\x12)\n\x05kinds\x18\x01 \x03(\x0e\x32\x1a.swarm.api.v1.DiskItemKind\"\x8b\x01\n\rNodeDiskUsage\x12\x0f\n\x07node_id\x18\x01 \x01(\t\x12\x10\n\x08hostname\x18\x02 \x01(\t\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12!\n\x05\x64isks\x18\x04 \x03(\x0b\x32\x12.swarm.api.v1.Disk\x12%\n\x05items\x18\x05 \x03(\x0b\x32\x16.swarm.api.v1.DiskItem\"B\n\x10PruneNodeRequest\x12\x11\n\timage_ids\x18\x01 \x03(\t\x12\x0e\n\x06\x63\x61\x63hes\x18\x02 \x01(\x08\x12\x0b\n\x03\x61ll\x18\x03 \x01(\x08\",\n\x11PruneNodeResponse\x12\x17\n\x0freclaimed_bytes\x18\x01 \x01(\x04*\xb8\x01\n\x0c\x44iskItemKind\x12\x18\n\x14\x44ISK_ITEM_KIND_IMAGE\x10\x00\x12\x1c\n\x18\x44ISK_ITEM_KIND_CONTAINER\x10\x01\x12\x19\n\x15\x44ISK_ITEM_KIND_VOLUME\x10\x02\x12\x1e\n\x1a\x44ISK_ITEM_KIND_BUILD_CACHE\x10\x03\x12\x1c\n\x18\x44ISK_ITEM_KIND_SNAPSHOTS\x10\x04\x12\x17\n\x13\x44ISK_ITEM_KIND_LOGS\x10\x05\x32\x9c\x01\n\x08\x44iskNode\x12\x46\n\x07Measure\x12\x1e.swarm.api.v1.DiskUsageRequest\x1a\x1b.swarm.api.v1.NodeDiskUsage\x12H\n\x05Prune\x12\x1e.swarm.api.v1.PruneNodeRequest\x1a\x1f.swarm.api.v1.PruneNodeResponseb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
 _builder.BuildTopDescriptorsAndMessages(DESCRIPTOR, 'swarm.api.v1.disk_pb2', _globals)
 if not _descriptor._USE_C_DESCRIPTORS:
   DESCRIPTOR._loaded_options = None
-  _globals['_DISKITEMKIND']._serialized_start=580
-  _globals['_DISKITEMKIND']._serialized_end=764
+  _globals['_DISKITEMKIND']._serialized_start=623
+  _globals['_DISKITEMKIND']._serialized_end=807
   _globals['_DISK']._serialized_start=41
   _globals['_DISK']._serialized_end=123
   _globals['_DISKITEM']._serialized_start=126
   _globals['_DISKITEM']._serialized_end=301
   _globals['_DISKUSAGEREQUEST']._serialized_start=303
-  _globals['_DISKUSAGEREQUEST']._serialized_end=321
-  _globals['_NODEDISKUSAGE']._serialized_start=324
-  _globals['_NODEDISKUSAGE']._serialized_end=463
-  _globals['_PRUNENODEREQUEST']._serialized_start=465
-  _globals['_PRUNENODEREQUEST']._serialized_end=531
-  _globals['_PRUNENODERESPONSE']._serialized_start=533
-  _globals['_PRUNENODERESPONSE']._serialized_end=577
-  _globals['_DISKNODE']._serialized_start=767
-  _globals['_DISKNODE']._serialized_end=923
+  _globals['_DISKUSAGEREQUEST']._serialized_end=364
+  _globals['_NODEDISKUSAGE']._serialized_start=367
+  _globals['_NODEDISKUSAGE']._serialized_end=506
+  _globals['_PRUNENODEREQUEST']._serialized_start=508
+  _globals['_PRUNENODEREQUEST']._serialized_end=574
+  _globals['_PRUNENODERESPONSE']._serialized_start=576
+  _globals['_PRUNENODERESPONSE']._serialized_end=620
+  _globals['_DISKNODE']._serialized_start=810
+  _globals['_DISKNODE']._serialized_end=966
 # @@protoc_insertion_point(module_scope)

@@ -131,12 +131,21 @@ Global___DiskItem: _TypeAlias = DiskItem  # noqa: Y015
 class DiskUsageRequest(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 
+    KINDS_FIELD_NUMBER: _builtins.int
+    @_builtins.property
+    def kinds(self) -> _containers.RepeatedScalarFieldContainer[Global___DiskItemKind.ValueType]:
+        """The kinds of items that the caller knows, because an unknown kind can crash a client.
+        Without any, the answer has the kinds up to DISK_ITEM_KIND_BUILD_CACHE.
+        """
+
     def __init__(
         self,
+        *,
+        kinds: _abc.Iterable[Global___DiskItemKind.ValueType] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["kinds", b"kinds"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     def WhichOneof(self, oneof_group: _Never) -> None: ...
 

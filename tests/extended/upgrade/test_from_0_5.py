@@ -10,6 +10,7 @@ from pathlib import Path
 import pytest
 
 from tests.support.https.site import DOMAIN
+from tests.support.linux.machines import Machine
 from tests.support.ssh.faults import find_processes, pausing, start_docker, start_swarmd
 from tests.support.ssh.site import SshSite
 from tests.support.upgrades.shop import (
@@ -135,6 +136,13 @@ def cut_off_worker(site: SshSite) -> None:
     await_passwords(site, PROTECTED)
 
 
+def look_with_old_swarmctl(manager: Machine) -> None:
+    """The answers of upgraded nodes must not crash the old client."""
+    assert OLD in manager.shell("swarmctl --version")
+    for command in ("node ls", "stack ps shop", "volume ls", "backup ls shop", "system df -v"):
+        manager.shell(f"swarmctl {command}")
+
+
 def interrupt_upgrade(site: SshSite) -> None:
     """Press Ctrl-C while the first follower switches. It finishes by itself."""
     first = min(set(MANAGERS) - {site.find_leader()})
@@ -144,6 +152,7 @@ def interrupt_upgrade(site: SshSite) -> None:
     expected = dict.fromkeys([*MANAGERS, "n4"], OLD) | {first: NEW}
     until(lambda: site.list_nodes("EngineVersion") == expected)
     until(lambda: site.list_nodes("Status")[first] == "Ready")
+    look_with_old_swarmctl(site[max(set(MANAGERS) - {first})])
 
 
 def return_worker(site: SshSite) -> None:

@@ -55,7 +55,8 @@ class SmallNode:
         return [item for item in usage.items if item.kind == kind]
 
     def _read_usage(self) -> api.NodeDiskUsage:
-        (usage,) = self.daemon.control.DiskUsage(api.DiskUsageRequest(), timeout=PROCESS_TIMEOUT_S)
+        request = api.DiskUsageRequest(kinds=api.DiskItemKind.values())
+        (usage,) = self.daemon.control.DiskUsage(request, timeout=PROCESS_TIMEOUT_S)
         return usage
 
     def fill_disk(self) -> None:

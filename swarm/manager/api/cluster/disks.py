@@ -21,7 +21,7 @@ class DiskMethods(ControlRequests):
         self, request: api.DiskUsageRequest, context: CallContext
     ) -> AsyncIterator[api.NodeDiskUsage]:
         await self.read(context)
-        usage_by_node = await measure_disks(self.agents)
+        usage_by_node = await measure_disks(self.agents, request)
         needed = NeededVolumes(self.store)
         for node in sorted(self.store.nodes(), key=hostname_of):
             is_ready = node.status.state == api.NODE_STATE_READY
