@@ -9,6 +9,7 @@ from pathlib import Path
 
 import pytest
 
+from swarm.worker.drivers.oci.cgroup import remove_group
 from tests.support.https.site import DOMAIN
 from tests.support.linux.machines import Machine
 from tests.support.ssh.faults import find_processes, pausing, start_docker, start_swarmd
@@ -193,6 +194,16 @@ def restore(site: SshSite, backup: str) -> None:
     await_passwords(site, PROTECTED)
 
 
+def reboot_with_docker(site: SshSite, name: str) -> None:
+    containers = site[name].shell("docker ps -q --no-trunc").split()
+    node = site.reboot(name)
+    # A real reboot would remove Docker's cgroups too.
+    for container in containers:
+        remove_group(f"/docker/{container}")
+    start_docker(node)
+    start_swarmd(node)
+
+
 def test_interrupted_upgrade_with_a_worker_down(tmp_path: Path) -> None:
     with prepare_site(tmp_path, OLD, [*MANAGERS, "n4"], SITE) as site:
         site.run("swarmctl init ssh://root@n1 ssh://root@n2 ssh://anna@n3")
@@ -242,8 +253,7 @@ def test_only_node_on_docker_upgrades_and_reboots(tmp_path: Path) -> None:
         with visiting(site, ["n1"], may_fail=True):
             sold = count_orders(site)
             check_daemon_logs(site)
-            start_docker(site.reboot("n1"))
-            start_swarmd(site["n1"])
+            reboot_with_docker(site, "n1")
             site.run(f"curl -fsS https://{DOMAIN}/")
             await_passwords(site, PROTECTED)
             assert (count_orders(site), read_pages(site)) == (sold, PAGES)
