@@ -140,8 +140,10 @@ def cut_off_worker(site: SshSite) -> None:
 def look_with_old_swarmctl(manager: Machine) -> None:
     """The answers of upgraded nodes must not crash the old client."""
     assert OLD in manager.shell("swarmctl --version")
-    for command in ("node ls", "stack ps shop", "volume ls", "backup ls shop", "system df -v"):
+    for command in ("node ls", "stack ps shop", "volume ls", "backup ls shop"):
         manager.shell(f"swarmctl {command}")
+    # This command ends with 1 after its table, because the worker is down.
+    assert "measured: n4 (it is down)." in manager.shell("swarmctl system df -v 2>&1 || :")
 
 
 def interrupt_upgrade(site: SshSite) -> None:
