@@ -5,7 +5,7 @@ An entrance is a domain, a hand-written router or a published port. See docs/des
 
 from __future__ import annotations
 
-from collections.abc import Callable, Iterator
+from collections.abc import Callable, Collection, Iterator
 from dataclasses import dataclass
 from ipaddress import ip_address
 from itertools import product
@@ -14,7 +14,7 @@ from swarm import api
 from swarm.model.networks.domains import is_closed, location_of
 from swarm.model.networks.networks import format_host_port
 from swarm.model.networks.ports import address_of
-from swarm.model.networks.routers import Router, list_routers
+from swarm.model.networks.routers import Router, list_closing_middlewares, list_routers
 from swarm.model.services.settings import OPEN_ROUTERS
 
 
@@ -43,7 +43,8 @@ def list_bypasses(
 ) -> Iterator[tuple[Entrance, Entrance]]:
     """Yield each entrance that leads to the port of a protected one, together with that one."""
     served = (one for one in spec.domains if one.port)
-    domains = [describe_domain(one, find_protections(one.name)) for one in served]
+    closing = list_closing_middlewares(spec)
+    domains = [describe_domain(one, find_protections(one.name), closing) for one in served]
     routers = [describe_router(spec, router) for router in list_routers(spec)]
     # Most middlewares keep nobody out, so only these routers forbid a published port.
     closed = [one for one in routers if one.is_closed]
@@ -66,15 +67,19 @@ def is_exposed(port: api.PortConfig) -> bool:
     return port.protocol == api.PROTOCOL_TCP and not is_local
 
 
-def describe_domain(domain: api.Domain, protections: api.Domain) -> Entrance:
+def describe_domain(
+    domain: api.Domain, protections: api.Domain, closing: Collection[str] = ()
+) -> Entrance:
+    """Describe a domain. The middlewares in `closing` are known to keep strangers out."""
+    used = frozenset(name.lower().removesuffix("@swarm") for name in protections.middlewares)
     return Entrance(
         f"the domain {location_of(domain)}",
         domain.port,
         "Protect it too, or redirect it. If it is meant to be open, give it `open: true`, or add "
         ",open=true to its flag.",
         (domain.name,),
-        is_closed(protections),
-        frozenset(name.lower().removesuffix("@swarm") for name in protections.middlewares),
+        is_closed(protections) or not used.isdisjoint(closing),
+        used,
         domain.open,
     )
 

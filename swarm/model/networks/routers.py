@@ -97,6 +97,11 @@ def list_routers(spec: api.ServiceSpec) -> list[Router]:
     return found
 
 
+def list_closing_middlewares(spec: api.ServiceSpec) -> set[str]:
+    """Return the middlewares in a service's labels that ask for a password or check an address."""
+    return _list_middlewares(lower_keys(proxy.gather_labels(spec)), _CLOSING_TYPE)
+
+
 def may_protect(spec: api.ServiceSpec) -> bool:
     """Return True if the service's labels for a proxy may keep a visitor out, here or elsewhere."""
     own, of_container = proxy.list_proxy_labels(spec)

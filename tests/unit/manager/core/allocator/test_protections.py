@@ -3,6 +3,7 @@
 import pytest
 
 from swarm import api
+from swarm.manager.core.allocator.protections import list_bypasses
 from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import stack
@@ -93,6 +94,15 @@ def test_router_to_a_protected_port_must_be_declared_open(cluster, options) -> N
 def test_domain_to_the_port_of_a_protected_router_is_refused(cluster) -> None:
     with pytest.raises(InvalidRequest, match=r"b\.test .* protection of the router own"):
         cluster.release(routed("shop_web", "b.test:80", ADMIN, middlewares="auth"))
+
+
+def test_middleware_with_a_password_protects_a_second_domain(cluster) -> None:
+    spec = with_login(
+        routed("shop_web", "a.test:80 b.test:80", "Host(`c.test`)", middlewares="auth")
+    )
+    spec.domains[1].middlewares.append("auth")
+    cluster.release(spec)
+    assert list_bypasses(cluster.store, ["a.test", "b.test"]) == []
 
 
 def test_port_past_a_protected_router_must_be_declared_open(cluster) -> None:
