@@ -13,6 +13,7 @@ def test_prune_removes_containers_and_images(
         return api.PruneImagesResponse(reclaimed_bytes=1000)
 
     monkeypatch.setattr(manager_class, "PruneImages", prune)
+    monkeypatch.setattr(manager_class, "ListImages", lambda *_: api.ListImagesResponse())
     request.getfixturevalue("manager")
     made = swarmctl("run", "-d", "demo:1").out
     next(iter(cluster.tasks.values())).status.state = api.TASK_STATE_FAILED
