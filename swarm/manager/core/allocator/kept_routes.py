@@ -218,7 +218,7 @@ def _withhold_ports(
 
 
 def _list_deployed_protections(view: View, spec: api.ServiceSpec) -> list[api.Domain]:
-    """Return the protected entries of the stack's last deployment, if rollbacks have followed."""
+    """Return the protected entries of the stack's last deployment, if other releases followed."""
     releases = view.releases_of(stack_of(spec.annotations.labels))
     deployed = [one for one in releases if not (one.rollback_to or one.updated_service)][-1:]
     entries = (entry for one in deployed if one != releases[-1] for entry in one.services)

@@ -119,9 +119,12 @@ class PortWatch:
 
 def is_judged_by_ports(spec: api.ServiceSpec) -> bool:
     """Return True for a Compose service whose ports must show that it works, for lack of a site."""
-    if COMPOSE_LABEL not in spec.annotations.labels or spec.domains:
-        return False
-    return not (is_job(spec) or is_container(spec) or SITE_CHECK.value_in(spec) == NO_SITE_CHECK)
+    is_composed = COMPOSE_LABEL in spec.annotations.labels and not is_container(spec)
+    return is_composed and not (spec.domains or _skips_checks(spec))
+
+
+def _skips_checks(spec: api.ServiceSpec) -> bool:
+    return is_job(spec) or SITE_CHECK.value_in(spec) == NO_SITE_CHECK
 
 
 def list_reachable(found: events.PortsChecked) -> list[int]:
@@ -138,7 +141,7 @@ def list_hidden(found: events.PortsChecked, ports: Sequence[int]) -> list[int]:
 
 def _list_watched(spec: api.ServiceSpec) -> tuple[int, ...]:
     """Return the TCP target ports on which the program should always listen."""
-    if not spec.endpoint.ports or is_job(spec) or SITE_CHECK.value_in(spec) == NO_SITE_CHECK:
+    if not spec.endpoint.ports or _skips_checks(spec):
         return ()
     targets = {one.target_port for one in spec.endpoint.ports if one.protocol == api.PROTOCOL_TCP}
     windows = (range(port, port + _RANGE_MIN) for port in targets)

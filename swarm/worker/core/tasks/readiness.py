@@ -7,7 +7,6 @@ from __future__ import annotations
 
 import math
 from collections.abc import Container, Iterable, Mapping, Sequence
-from dataclasses import replace
 
 from swarm import api
 from swarm.model.networks.domains import find_awaited_pages
@@ -157,8 +156,8 @@ class PortWait:
         primary = (strip_prefix(one.address) for one in networks if one.primary)
         first = started.hostname_address or strip_prefix(networks[0].address)
         addresses = tuple(dict.fromkeys((first, *primary)))
-        check = effects.CheckPorts(self._task.id, started.pid, addresses, self.ports, self._pages)
-        return [replace(check, is_quiet=bool(self._inherited))]
+        key, pid, is_quiet = self._task.id, started.pid, bool(self._inherited)
+        return [effects.CheckPorts(key, pid, addresses, self.ports, self._pages, is_quiet)]
 
     def record_check(self, found: events.PortsChecked, now: float, *, is_healthy: bool) -> bool:
         """Record a check's result. Return True if the task has failed to get ready in time."""
@@ -166,13 +165,13 @@ class PortWait:
         self.next_check_at = now + (_PORT_PAUSE_S if now - self._began < _LATE_S else _LATE_PAUSE_S)
         is_listening = found.accepting or found.listening
         self._listens_since = min(self._listens_since, now) if is_listening else math.inf
-        is_update = self._task.by_update and self._has_domain
-        closed = [port for port in self.ports if port not in found.accepting]
         if hidden := list_hidden(found, self._inherited):
             self.obstacle = _describe_closed("port", hidden[0], found.listening) + _HIDDEN_ADVICE
             return now - self._listens_since >= ELSEWHERE_S
-        if self._inherited and (is_healthy or (list_reachable(found) and not self._declared)):
-            closed = []
+        is_update = self._task.by_update and self._has_domain
+        # An inherited port may move, so any open port will do.
+        is_done = self._inherited and (is_healthy or (list_reachable(found) and not self._declared))
+        closed = [] if is_done else [port for port in self.ports if port not in found.accepting]
         if closed and (is_update or len(closed) == len(self.ports)):
             noun = "target port" if self._declared else "previous port"
             noun = "domain's port" if self._has_domain else noun
