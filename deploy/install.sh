@@ -296,6 +296,15 @@ start_in_background() {
     done
 }
 
+# Traefik drops a service's routes if a request fails in the middle of its refresh. A relay that 0.5.0
+# has started fails requests during a restart, unless it is paused (swarm/worker/socket_relay.py).
+signal_proxy_relay() {
+    # With -z, a pattern matches a single argument.
+    for relay in $(grep -lszx '/.*/swarm/worker/socket_relay\.py' /proc/[0-9]*/cmdline | cut -d/ -f3); do
+        if grep -qszx '/.*/docker-read\.sock' "/proc/$relay/cmdline"; then kill "-$1" "$relay" || :; fi
+    done
+}
+
 # swarmd reads the hostname when it starts. A clone that was renamed later would join with its old name.
 was_renamed() {
     found=$(swarmctl info --format '{{.Swarm.LocalNodeState}} {{.Name}}' 2>/dev/null) || return 1
@@ -335,11 +344,15 @@ if [ $start = no ]; then
     exit 0
 fi
 if was_renamed; then note_change; fi
+[ $changed = no ] || signal_proxy_relay STOP
+trap 'signal_proxy_relay CONT' EXIT
+trap 'exit 1' HUP INT TERM
 if [ $systemd = yes ] && [ -d /run/systemd/system ]; then
     start_with_systemd
 else
     start_in_background
 fi
+signal_proxy_relay CONT
 rm -f $mark
 replace_old_builds
 enter_cluster

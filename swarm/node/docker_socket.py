@@ -44,9 +44,11 @@ class DockerSockets:
             self._background.spawn(serve_on_demand(listening, access.file_name, module, arguments))
 
     async def close(self) -> None:
-        await self._background.cancel()
-        for access, listening in self._listening_by_access.items():
+        # The files go first, or a new client would wait in a backlog that we then discard.
+        for access in self._listening_by_access:
             self._config.docker_socket_paths[access].unlink(missing_ok=True)
+        await self._background.cancel()
+        for listening in self._listening_by_access.values():
             listening.close()
 
 

@@ -19,6 +19,10 @@ from operator import countOf
 _CHUNK_BYTES = 1 << 14
 _DELETION_POLL_S = 1.0
 _ACCEPT_PAUSE_S = 0.1  # avoids a busy loop when out of file descriptors or threads
+_RECONNECT_PAUSE_MS = 200
+# Traefik drops a service's routes if a request fails in the middle of its refresh. So the clients
+# of this socket wait while swarmd is away.
+_PROXY_SOCKET = "docker-read.sock"
 
 
 def _copy(source: socket.socket, sink: socket.socket) -> None:
@@ -30,19 +34,25 @@ def _copy(source: socket.socket, sink: socket.socket) -> None:
         sink.shutdown(socket.SHUT_WR)
 
 
+def _await_hang_up(task: socket.socket, timeout_ms: int | None = None) -> bool:
+    waiting = select.poll()
+    waiting.register(task, 0)  # poll always reports POLLHUP
+    return bool(waiting.poll(timeout_ms))
+
+
 def _upload(task: socket.socket, node: socket.socket) -> None:
     """Copy the task's bytes, and later tell the node if the task has stopped reading too."""
     _copy(task, node)
-    waiting = select.poll()
-    waiting.register(task, 0)  # poll always reports POLLHUP
-    waiting.poll()
+    _await_hang_up(task)
     with suppress(OSError):
         node.shutdown(socket.SHUT_RDWR)
 
 
-def _forward(task: socket.socket, node_socket: str) -> None:
+def _forward(task: socket.socket, node_socket: str, waits: bool) -> None:
     with task, socket.socket(socket.AF_UNIX) as node, suppress(OSError):
-        node.connect(node_socket)
+        while node.connect_ex(node_socket):
+            if not waits or _await_hang_up(task, _RECONNECT_PAUSE_MS):
+                return
         upload = threading.Thread(target=_upload, args=(task, node), daemon=True)
         upload.start()
         _copy(node, task)
@@ -59,7 +69,9 @@ def _container_of(task: socket.socket) -> bytes:
     return b""
 
 
-def _accept_forever(listening: socket.socket, node_socket: str, connections_max: int) -> None:
+def _accept_forever(
+    listening: socket.socket, node_socket: str, connections_max: int, waits: bool
+) -> None:
     container_by_thread: dict[threading.Thread, bytes] = {}
     while True:
         try:
@@ -69,7 +81,7 @@ def _accept_forever(listening: socket.socket, node_socket: str, connections_max:
             if countOf(container_by_thread.values(), container) >= connections_max:
                 task.close()
                 continue
-            thread = threading.Thread(target=_forward, args=(task, node_socket), daemon=True)
+            thread = threading.Thread(target=_forward, args=(task, node_socket, waits), daemon=True)
             thread.start()
             container_by_thread[thread] = container
         except (OSError, RuntimeError):
@@ -80,7 +92,7 @@ def main() -> None:
     own_path, node_socket, connections_max = sys.argv[1:]
     listening = socket.socket(fileno=sys.stdin.fileno())
     listening.setblocking(True)
-    arguments = (listening, node_socket, int(connections_max))
+    arguments = (listening, node_socket, int(connections_max), own_path.endswith(_PROXY_SOCKET))
     threading.Thread(target=_accept_forever, args=arguments, daemon=True).start()
     with suppress(FileNotFoundError):
         own = os.stat(own_path)  # noqa: PTH116 - pathlib costs memory

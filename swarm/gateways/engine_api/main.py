@@ -13,6 +13,7 @@ import socket
 from collections.abc import Sequence
 
 from swarm.client import Client
+from swarm.client.connection import DEADLINE_S
 from swarm.client.endpoints import Endpoint
 from swarm.gateways.engine_api.server import Server
 from swarm.host.signals import handle_signal
@@ -27,6 +28,7 @@ _LIMITS_BY_ACCESS = {
     Access.LOGS: limits.HTTP_FROM_LOG_COLLECTORS,
     Access.CERTIFICATES: limits.HTTP_FROM_CERTIFICATE_SERVICE,
 }
+_PROXY_DEADLINE_S = limits.HTTP_FROM_STRANGERS.timeout_s * 0.8
 
 
 async def serve(
@@ -46,7 +48,8 @@ async def _serve_for_swarmd(
 ) -> None:
     swarmd_socket, access = arguments
     swarmd = Endpoint(f"unix://{swarmd_socket}", f"unix:{swarmd_socket}", is_unix=True)
-    client = Client([swarmd])
+    # A proxy must get its answer before its connection runs out of time (last_answers.py).
+    client = Client([swarmd], deadline_s=_PROXY_DEADLINE_S if access == Access.READ else DEADLINE_S)
     client.short_specs = access != Access.FULL
     await serve(client, listening, stop, Access(access))
 

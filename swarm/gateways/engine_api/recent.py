@@ -12,6 +12,7 @@ import time
 from collections.abc import Mapping
 from dataclasses import replace
 
+from swarm.gateways.engine_api.last_answers import LastAnswers
 from swarm.gateways.engine_api.protocol import Handler, Request
 from swarm.model.docker.json_values import Json
 
@@ -54,15 +55,18 @@ def use_recent_lists(handler_by_path: Mapping[str, Handler]) -> dict[str, Handle
     list_tasks, inspect_node = handler_by_path["/tasks"], handler_by_path["/nodes/{id}"]
     tasks = _RecentList(list_tasks, {"filters": json.dumps(_RUNNING)}, "ServiceID")
     nodes = _RecentList(handler_by_path["/nodes"], {}, "ID")
+    last_tasks, last_nodes = LastAnswers(), LastAnswers()
 
     def list_recent_tasks(request: Request) -> list[Json]:
         filters = request.filters
         services = filters.pop("service", [])
-        is_from_proxy = len(services) == 1 and filters == _RUNNING
-        return (is_from_proxy and tasks.find(request, services[0])) or list_tasks(request)
+        if len(services) != 1 or filters != _RUNNING:
+            return list_tasks(request)
+        service = services[0]
+        return last_tasks.ask(service, lambda: tasks.find(request, service) or list_tasks(request))
 
     def inspect_recent_node(request: Request) -> Json:
-        found = nodes.find(request, request.path["id"])
-        return found[0] if found else inspect_node(request)
+        node = request.path["id"]
+        return last_nodes.ask(node, lambda: nodes.find(request, node) or [inspect_node(request)])[0]
 
     return {**handler_by_path, "/tasks": list_recent_tasks, "/nodes/{id}": inspect_recent_node}
