@@ -13,6 +13,15 @@ from tests.support.simulation.seeds import (
     run_simulator,
     run_without_faults,
 )
+from tests.support.sweeps import sample
+
+ALL_WORKLOADS = (
+    "1",
+    "--faults",
+    "agent_crash,leader_kill,drop",
+    "--workloads",
+    ",".join(WORKLOADS),
+)
 
 
 @pytest.mark.parametrize("seed", GATE_SEEDS)
@@ -57,11 +66,7 @@ def test_named_faults_and_workloads_replace_the_drawn_ones() -> None:
 
 @pytest.mark.parametrize(
     "arguments",
-    [
-        ("5",),
-        ("1", "--faults", "agent_crash,leader_kill,drop", "--workloads", ",".join(WORKLOADS)),
-    ],
-    ids=["drawn", "all workloads"],
+    sample([pytest.param(("5",), id="drawn"), pytest.param(ALL_WORKLOADS, id="all workloads")]),
 )
 def test_a_trace_is_the_same_in_every_process(arguments: tuple[str, ...]) -> None:
     first = run_simulator("--replay", *arguments, hash_seed="1")

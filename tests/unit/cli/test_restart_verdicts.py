@@ -11,6 +11,8 @@ from swarm.client.operations.waiting import health
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.verdicts import Shop, check_stack
 
+pytestmark = pytest.mark.story
+
 URL = "https://shop.example.com"
 REPLACED = (
     "The data in g_data of stack g was replaced. To undo that, run "

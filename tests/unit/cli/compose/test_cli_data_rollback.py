@@ -16,6 +16,8 @@ from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.time.times import format_local_time
 from tests.support.cores.verdicts import Shop, check_stack
 
+pytestmark = pytest.mark.story
+
 UNDO = (
     "The data of release 2 is kept. To undo the rollback, run "
     "`swarmctl stack rollback --with-data --to 2 g`."

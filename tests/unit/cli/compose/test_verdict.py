@@ -15,6 +15,8 @@ from swarm.manager.core.controlapi.stacks import releases
 from swarm.model.stacks.stacks import STACK_LABEL
 from tests.support.cores.verdicts import Shop, check_stack
 
+pytestmark = pytest.mark.story
+
 URL = "https://shop.example.com"
 UNDO = (
     "To go back, run `swarmctl stack rollback g`. The release may have changed the data. To undo "

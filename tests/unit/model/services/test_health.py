@@ -12,6 +12,8 @@ from swarm.manager.core.planning.explanation import explain
 from tests.support.cores.programs_cluster import NEVER, ProgramsCluster, service
 from tests.support.cores.small_cluster import CPU, SECOND
 
+pytestmark = pytest.mark.story
+
 SUCCEEDED, FAILED = api.RELEASE_STATE_SUCCEEDED, api.RELEASE_STATE_FAILED
 LONG_TRIAL = {"monitor_ns": 30 * SECOND}
 BACK = {"failure_action": api.UPDATE_FAILURE_ACTION_ROLLBACK}

@@ -11,6 +11,8 @@ from tests.support.cores.routed_cluster import allow_domains
 from tests.support.cores.sites import SiteCluster, site
 from tests.support.cores.standby_cluster import StandbyCluster
 
+pytestmark = pytest.mark.story
+
 DIED, SITE = "Node a: This node went down.", "https://shop.example.com answers 500"
 
 

@@ -12,6 +12,8 @@ from tests.support.cores.protected_sites import LOGIN, ProtectedSites, routed, w
 from tests.support.cores.stacks_with_users import site_of
 from tests.support.users import ROOT
 
+pytestmark = pytest.mark.story
+
 
 @pytest.fixture
 def cluster() -> ProtectedSites:

@@ -20,6 +20,8 @@ from tests.support.cores.placement import labelled
 from tests.support.cores.standby_cluster import StandbyCluster
 from tests.support.cores.verdicts import check_stack
 
+pytestmark = pytest.mark.story
+
 FOLDERS = ("/srv/photos", "/etc/app", "/etc")
 KINDS = {
     "/srv/app.sqlite": api.PATH_KIND_FILE,

@@ -11,6 +11,8 @@ from swarm.model.limits import ANCESTORS_MAX
 from swarm.model.messages import copy_with
 from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db, shop, shop_specs
 
+pytestmark = pytest.mark.story
+
 FORKED, CURRENT = api.GENERATION_STATE_FORKED, api.GENERATION_STATE_CURRENT
 
 

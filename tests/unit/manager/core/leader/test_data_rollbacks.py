@@ -13,6 +13,8 @@ from tests.support.cores.data_cluster import db
 from tests.support.cores.shop_releases import app, migration, release_of, shop
 from tests.support.cores.standby_cluster import with_standby
 
+pytestmark = pytest.mark.story
+
 
 def after_bad_release():
     cluster = shop()

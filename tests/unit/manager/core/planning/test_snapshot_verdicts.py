@@ -10,6 +10,8 @@ from tests.support.cores.shop_releases import app, migration, shop
 from tests.support.cores.standby_cluster import StandbyCluster, with_standby
 from tests.support.cores.verdicts import Shop, check_stack
 
+pytestmark = pytest.mark.story
+
 WITH_DATA = "`swarmctl stack rollback --with-data g`"
 HAS_SNAPSHOTS = "every hour, and before each release."
 

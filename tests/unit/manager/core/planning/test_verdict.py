@@ -15,6 +15,8 @@ from tests.support.cores.sites import site
 from tests.support.cores.standby_cluster import with_standby
 from tests.support.cores.verdicts import Shop, check_stack
 
+pytestmark = pytest.mark.story
+
 
 @pytest.fixture
 def shop() -> Shop:

@@ -10,6 +10,8 @@ from swarm.model.services.modes import with_replicas
 from swarm.model.stacks.stacks import COMPOSE_LABEL
 from tests.support.cores.data_cluster import DataCluster
 
+pytestmark = pytest.mark.story
+
 
 class Project(DataCluster):
     def __init__(self, replicas: int | None = 3, *, starts_first: bool = False) -> None:

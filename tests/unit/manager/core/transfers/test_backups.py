@@ -27,6 +27,8 @@ from tests.support.cores.data_cluster import (
 )
 from tests.support.cores.placement import labelled
 
+pytestmark = pytest.mark.story
+
 
 def deploy_with(cluster: DataCluster, web: dict[str, str], **database: str) -> None:
     specs = shop_specs()

@@ -22,6 +22,8 @@ from tests.support.cores.routed_cluster import Agent
 from tests.support.cores.small_cluster import CPU
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
 
+pytestmark = pytest.mark.story
+
 FAILOVER = api.TRANSFER_KIND_FAILOVER
 
 

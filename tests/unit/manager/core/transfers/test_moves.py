@@ -30,6 +30,8 @@ from tests.support.cores.data_cluster import (
 )
 from tests.support.cores.placement import ACTIVE, labelled, on
 
+pytestmark = pytest.mark.story
+
 
 def list_moves(cluster: DataCluster) -> list[api.Transfer]:
     return sorted(cluster.store.rows(api.Transfer), key=lambda row: row.meta.created_at_ns)

@@ -28,6 +28,8 @@ from tests.support.cores.data_cluster import (
 from tests.support.cores.placement import have, labelled, on
 from tests.support.cores.standby_cluster import with_standby
 
+pytestmark = pytest.mark.story
+
 
 @pytest.fixture
 def cluster() -> DataCluster:

@@ -13,6 +13,8 @@ from tests.support.cores.data_cluster import add_target, db
 from tests.support.cores.shop_releases import app, release_of, shop
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
 
+pytestmark = pytest.mark.story
+
 
 def one_machine() -> StandbyCluster:
     cluster = StandbyCluster()

@@ -12,6 +12,8 @@ from swarm.model.services.containers import RUN_LABEL
 from tests.support.cores.data_cluster import db
 from tests.support.cores.standby_cluster import StandbyCluster, labelled, with_standby
 
+pytestmark = pytest.mark.story
+
 ACTIVE, PAUSE = api.NODE_AVAILABILITY_ACTIVE, api.NODE_AVAILABILITY_PAUSE
 DRAIN = api.NODE_AVAILABILITY_DRAIN
 

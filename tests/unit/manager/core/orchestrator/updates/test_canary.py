@@ -24,6 +24,8 @@ from tests.support.cores.releases import (
     with_migration,
 )
 
+pytestmark = pytest.mark.story
+
 AFTER = "swarm.canary.promote-after"
 
 
