@@ -261,6 +261,9 @@ class _Channel:
     async def measure(self, _generations) -> None:
         pass
 
+    async def list_snapshots(self, _view, _datasets):
+        return [], []  # These machines have no pools.
+
     async def remove(self, requests):
         reachable = filter(self._world.is_reachable, requests)
         return [self._remove(key, place) for key in reachable for place in requests[key].volumes]

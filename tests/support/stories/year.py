@@ -43,7 +43,8 @@ class Shop:
         self._wait_until(lambda: self._is_deployed() and self._list_running(f"{preview}_db"))
         world.client.stacks.remove(preview)
         world.wait(2)
-        # Nothing expires, so the shop's CI deletes the volume.
+        # Nothing expires, so the shop's CI deletes the volume and the builds that it didn't deploy.
+        world.commit(images.prune(world.store, False, "ci").transaction)
         listed = world.client.volumes.list().volumes
         remove_volumes(world.client, [one for one in listed if one.owner.name == preview])
         uploads = world.repositories.history
