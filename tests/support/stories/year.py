@@ -31,9 +31,10 @@ class Shop:
     def pass_day(self) -> None:
         world = self.world
         self.day += 1
-        for build in range(_BUILDS_PER_DAY):
-            digest = sha256(f"{self.day} {build}".encode()).hexdigest()
-            image = api.Image(id=f"sha256:{digest}", names=["shop"])
+        builds = (f"{self.day} {build}".encode() for build in range(_BUILDS_PER_DAY))
+        image_ids = [f"sha256:{sha256(build).hexdigest()}" for build in builds]
+        for image_id in image_ids:
+            image = api.Image(id=image_id, names=["shop"])
             world.commit(images.register(world.store, [image], "ci"))
         world.client.stacks.deploy(self._new_release())
         # Each day's preview has a new name, and an anonymous volume.
@@ -44,7 +45,7 @@ class Shop:
         world.client.stacks.remove(preview)
         world.wait(2)
         # Nothing expires, so the shop's CI deletes the volume and the builds that it didn't deploy.
-        world.commit(images.prune(world.store, False, "ci").transaction)
+        world.commit(images.prune(world.store, False, "ci", image_ids[:-1]).transaction)
         listed = world.client.volumes.list().volumes
         remove_volumes(world.client, [one for one in listed if one.owner.name == preview])
         uploads = world.repositories.history
