@@ -35,6 +35,9 @@ from swarm.model.services.tasks import (
 )
 from swarm.model.services.updates import in_progress, is_paused
 
+# The tasks of a crash loop don't all last equally long.
+_OUTLIVED_FACTOR = 2
+
 
 class ReplicaState(Enum):
     WAITING = auto()  # It has no node that is up.
@@ -254,6 +257,17 @@ def judge_replica(criteria: Criteria, tasks: Sequence[api.Task]) -> Replica:
         trial_ends_ns = _trial_ends_ns(criteria, task, streak)
         state = ReplicaState.ON_TRIAL if criteria.now_ns < trial_ends_ns else ReplicaState.HEALTHY
     return Replica(state, task, failure, streak, trial_ends_ns)
+
+
+def has_outlived_failure(criteria: Criteria, replica: Replica) -> bool:
+    """Return True if the replica has passed its trial, and runs far longer than its failed task.
+
+    Its failures aren't forgotten yet, but they no longer suggest a crash loop.
+    """
+    if replica.state is not ReplicaState.HEALTHY or replica.failure is None:
+        return False
+    uptime_ns = criteria.now_ns - replica.task.running_at_ns
+    return uptime_ns > _OUTLIVED_FACTOR * restart.lifetime_ns(replica.failure)
 
 
 def _has_broken_check(tasks: Iterable[api.Task]) -> bool:

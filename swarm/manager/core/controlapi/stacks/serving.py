@@ -15,7 +15,13 @@ from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
 from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.store import View
 from swarm.model.networks.ports import is_server
-from swarm.model.services.health import Phase, ReplicaState, judge_replica, judge_service
+from swarm.model.services.health import (
+    Phase,
+    ReplicaState,
+    has_outlived_failure,
+    judge_replica,
+    judge_service,
+)
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.tasks import slot_key
 from swarm.model.services.updates import is_paused, writes_data
@@ -105,7 +111,7 @@ def _lacks_replicas(view: View, service: api.Service, now_ns: int) -> bool:
         replica = judge_replica(criteria, older)
         # A task that has paused an update by crashing runs for a moment after each restart.
         is_crashing = replica.is_broken or (replica.streak.failures and is_paused(service))
-        if replica.state in _UP and not is_crashing:
+        if (replica.state in _UP and not is_crashing) or has_outlived_failure(criteria, replica):
             return False
     health = judge_service(criteria, view.tasks_of_service(service.id))
     return health.phase is not Phase.CONVERGED or any(one.is_broken for one in health.replicas)

@@ -9,6 +9,7 @@ from swarm.manager.core.controlapi.warnings.interruptions import list_gaps
 from swarm.manager.core.planning import verdict
 from swarm.model.messages import copy_with
 from swarm.model.services.updates import is_paused
+from swarm.model.time.durations import NS_PER_SECOND
 from tests.support.cores.data_cluster import db
 from tests.support.cores.releases import ReleaseCluster, spec, web, with_migration
 from tests.support.cores.sites import site
@@ -57,6 +58,33 @@ def test_crashing_task_counts_as_down_while_it_runs(shop):
     while not shop.running(shop.row("g_web").id):
         shop.pass_time(0.5)
     assert "g_web isn't running" in shop.verdict()[0]
+
+
+def crash_and_restart(cluster: ReleaseCluster, after_s: float) -> None:
+    (service_id,) = (row.id for row in cluster.store.services_of_stack("shop"))
+    cluster.pass_time(after_s)
+    cluster.report(cluster.running(service_id)[0], api.TASK_STATE_FAILED)
+    while not cluster.running(service_id):
+        cluster.pass_time(0.5)
+
+
+@pytest.mark.parametrize(
+    ("lifetime_s", "uptime_s", "first"),
+    [
+        (1, 3, "doesn't work, because db isn't running."),
+        (1, 6, "release 1 runs."),
+        (10, 12, "doesn't work, because db isn't running."),
+        (10, 25, "release 1 runs."),
+    ],
+)
+def test_service_works_once_it_outlives_its_crashes(lifetime_s, uptime_s, first):
+    cluster, db = ReleaseCluster(), spec("db")
+    db.update.monitor_ns = 5 * NS_PER_SECOND
+    cluster.deploy(db)
+    for _ in range(3):
+        crash_and_restart(cluster, lifetime_s)
+    cluster.pass_time(uptime_s)
+    assert texts(cluster)[0] == first
 
 
 def test_new_service_that_crashes_leaves_the_old_release():
