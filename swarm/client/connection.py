@@ -21,7 +21,7 @@ from grpc import StatusCode
 
 from swarm.api.v1 import control_pb2, daemon_pb2
 from swarm.client.channel import CallError, Channel, Stub
-from swarm.client.endpoints import SYSTEM_SOCKET, Endpoint
+from swarm.client.endpoints import SYSTEM_SOCKET, Endpoint, advise_on_system_socket
 from swarm.client.errors import (
     AmbiguousError,
     InUseError,
@@ -430,7 +430,7 @@ class Connection:
         if unusable is not None:
             hint = unusable.message
         elif endpoints[0].target == f"unix:{SYSTEM_SOCKET}":
-            hint = "Start it with `systemctl start swarmd`, or choose another cluster with -H."
+            hint = advise_on_system_socket()
         elif endpoints[0].is_unix:
             hint = "Start swarmd there. In a local cluster, run `swarmctl local start --all`."
         elif self._credentials and is_from_former_root(self._credentials):

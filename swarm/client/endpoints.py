@@ -11,6 +11,8 @@ from typing import NamedTuple
 from swarm.client.errors import InvalidHostError
 
 SYSTEM_SOCKET = "/var/run/swarm/swarmd.sock"
+# The installer writes this file on each node. A laptop has only swarmctl.
+SYSTEM_CONFIG = "/etc/swarm/swarmd.toml"
 _DEFAULT_PORT = 2378
 _SOCKET_PATH_BYTES_MAX = 107
 TUNNEL_TARGET = f"127.0.0.1:{_DEFAULT_PORT}"
@@ -69,6 +71,13 @@ def default_endpoint(environment: Mapping[str, str]) -> Endpoint:
     sockets = [SYSTEM_SOCKET, *_user_sockets(environment)]
     socket = next((path for path in sockets if os.path.exists(path)), sockets[0])
     return _parse_endpoint(f"unix://{socket}")
+
+
+def advise_on_system_socket() -> str:
+    """Return the next step for a user who can't connect to the system daemon's socket."""
+    if os.path.exists(SYSTEM_CONFIG):
+        return "Start it with `systemctl start swarmd`, or choose another cluster with -H."
+    return "Create a cluster with `swarmctl init ssh://root@HOST`, or choose one with -H."
 
 
 def user_config_dir(environment: Mapping[str, str]) -> Path:

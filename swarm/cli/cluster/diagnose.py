@@ -27,6 +27,7 @@ from swarm.cli.framework.flags import STRING
 from swarm.cli.framework.input_files import read_text
 from swarm.cli.framework.session import Session
 from swarm.client import SwarmError
+from swarm.client.endpoints import SYSTEM_CONFIG
 from swarm.security.redaction import redact
 from swarm.version import VERSION
 
@@ -34,7 +35,6 @@ _TIMEOUT_S = 5.0
 _CHECK_TIMEOUT_S = 90
 _LOG_LINES = 5000
 _LOG_FILE = Path("/var/log/swarmd.log")
-_CONFIG_FILE = Path("/etc/swarm/swarmd.toml")
 
 
 @docker_command("diagnose", help="Collect information for a bug report, without secrets")
@@ -180,7 +180,7 @@ def _describe_tasks(session: Session) -> list[dict[str, Any]]:
 
 
 def _config_file() -> Path:
-    return Path(os.environ.get("SWARMD_CONFIG") or _CONFIG_FILE)
+    return Path(os.environ.get("SWARMD_CONFIG") or SYSTEM_CONFIG)
 
 
 def _read_log(path: str | None) -> str:

@@ -279,6 +279,18 @@ def test_connection_error_lists_all_hosts(sockets: Path) -> None:
     )
 
 
+def test_only_a_node_is_told_to_start_swarmd(sockets: Path, monkeypatch) -> None:
+    monkeypatch.setattr("swarm.client.connection.SYSTEM_SOCKET", sockets / "none")
+    monkeypatch.setattr("swarm.client.endpoints.SYSTEM_CONFIG", sockets / "swarmd.toml")
+    for command in ("swarmctl init ssh://", "systemctl start swarmd"):
+        with (
+            client_of(f"unix://{sockets}/none") as client,
+            pytest.raises(SwarmError, match=command),
+        ):
+            list_services(client)
+        (sockets / "swarmd.toml").touch()
+
+
 @pytest.mark.parametrize("upload", ["build", "load"])
 def test_upload_skips_a_manager_that_is_down(start, sockets: Path, upload: str) -> None:
     # The fake manager has no images, so its answer is that it doesn't know the call.
