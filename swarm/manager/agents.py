@@ -46,7 +46,7 @@ from swarm.model.limits import (
     VISIT_TIMEOUT_S,
 )
 from swarm.model.networks.networks import has_networks
-from swarm.model.services.sites import Visit
+from swarm.model.services.sites import Visit, is_turned_away, is_working
 from swarm.model.text import blank_unprintable, join_lines
 
 if TYPE_CHECKING:
@@ -439,18 +439,36 @@ async def examine_networks(
 
 async def visit_sites(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
     """Return an answer for each of the visit's sites, even if no node can be reached."""
+    answers = await _visit_proxy(agents, visit)
+    return await asyncio.gather(*(_visit_task(agents, visit, answer) for answer in answers))
+
+
+async def _visit_proxy(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
     urls = visit.request.urls
     for node_id, address in agents.addresses(visit.node_ids).items():
         async with agents.open_channel(address, node_id) as channel:
             with suppress(grpc.aio.AioRpcError):
                 found = await SiteNodeStub(channel).Visit(visit.request, timeout=_VISIT_TIMEOUT_S)
                 if len(found.answers) == len(urls):
-                    return [
-                        api.SiteAnswer(
-                            url=url,
-                            status=one.status,
-                            error=blank_unprintable(one.error[:_ERROR_LENGTH_MAX]),
-                        )
-                        for url, one in zip(urls, found.answers, strict=True)
-                    ]
+                    return list(map(_clean_answer, urls, found.answers))
     return visit.answer_with_error()
+
+
+async def _visit_task(agents: Agents, visit: Visit, of_proxy: api.SiteAnswer) -> api.SiteAnswer:
+    """Return the failure of the program behind a site's protection, or else the proxy's answer."""
+    direct = visit.task_visit_by_url.get(of_proxy.url)
+    if direct is None or not is_turned_away(of_proxy.status):
+        return of_proxy
+    for node_id, address in agents.addresses([direct.node_id]).items():
+        async with agents.open_channel(address, node_id) as channel:
+            # The task may just have stopped, and a node of an older release lacks this method.
+            with suppress(grpc.aio.AioRpcError):
+                stub = SiteNodeStub(channel)
+                found = await stub.VisitTask(direct.request, timeout=_VISIT_TIMEOUT_S)
+                return of_proxy if is_working(found.status) else _clean_answer(of_proxy.url, found)
+    return of_proxy
+
+
+def _clean_answer(url: str, of_node: api.SiteAnswer) -> api.SiteAnswer:
+    error = blank_unprintable(of_node.error[:_ERROR_LENGTH_MAX])
+    return api.SiteAnswer(url=url, status=of_node.status, error=error)

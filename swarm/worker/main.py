@@ -353,7 +353,7 @@ class Process:
             ImageNode(runtime, images, builder, direct_streams),
             ImagePeer(runtime, images.store, guard),
             LogNode(logs),
-            SiteNode(),
+            SiteNode(runtime, core.tasks),
             TaskNode(runtime),
             UsageNode(usage),
             VolumeNode(steps, sizes, rescan, guard),

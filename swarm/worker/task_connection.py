@@ -29,6 +29,11 @@ _HEAD_BYTES_MAX = 16 << 10  # A task isn't trusted, and may send without end.
 
 async def connect_to_task(task: Started, port: int) -> TaskConnection:
     """Connect to a port as a process in the task would. Raise RuntimeFailed if that fails."""
+    return TaskConnection(await open_socket_to_task(task, port))
+
+
+async def open_socket_to_task(task: Started, port: int) -> socket.socket:
+    """Return a socket that is connected to a task's port. Raise RuntimeFailed if that fails."""
     if not task.pid:
         # Without a process, an empty `netns` doesn't mean that the task uses the node's network.
         raise RuntimeFailed("The task has ended.")
@@ -47,7 +52,7 @@ async def connect_to_task(task: Started, port: int) -> TaskConnection:
     for host, number in endpoints:
         try:
             sock = _create_socket(netns, host)
-            return TaskConnection(await connect_socket(sock, host, number, _CONNECT_TIMEOUT_S))
+            return await connect_socket(sock, host, number, _CONNECT_TIMEOUT_S)
         except TimeoutError:
             raise RuntimeFailed(f"The task's port {port} doesn't accept the connection.") from None
         except OSError:

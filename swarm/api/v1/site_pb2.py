@@ -24,7 +24,7 @@ _sym_db = _symbol_database.Default()
 
 
 
-DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/site.proto\x12\x0cswarm.api.v1\"-\n\x0cVisitRequest\x12\x0c\n\x04urls\x18\x01 \x03(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\":\n\rVisitResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.SiteAnswer\"S\n\nSiteAnswer\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12\x19\n\x11has_ever_answered\x18\x04 \x01(\x08\"J\n\x0bSiteFailure\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.SiteAnswer\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\x32L\n\x08SiteNode\x12@\n\x05Visit\x12\x1a.swarm.api.v1.VisitRequest\x1a\x1b.swarm.api.v1.VisitResponseb\x06proto3')
+DESCRIPTOR = _descriptor_pool.Default().AddSerializedFile(b'\n\x17swarm/api/v1/site.proto\x12\x0cswarm.api.v1\"-\n\x0cVisitRequest\x12\x0c\n\x04urls\x18\x01 \x03(\t\x12\x0f\n\x07\x61\x64\x64ress\x18\x02 \x01(\t\":\n\rVisitResponse\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.SiteAnswer\"M\n\x10VisitTaskRequest\x12\x0f\n\x07task_id\x18\x01 \x01(\t\x12\x0c\n\x04port\x18\x02 \x01(\r\x12\x0c\n\x04host\x18\x03 \x01(\t\x12\x0c\n\x04path\x18\x04 \x01(\t\"S\n\nSiteAnswer\x12\x0b\n\x03url\x18\x01 \x01(\t\x12\x0e\n\x06status\x18\x02 \x01(\r\x12\r\n\x05\x65rror\x18\x03 \x01(\t\x12\x19\n\x11has_ever_answered\x18\x04 \x01(\x08\"J\n\x0bSiteFailure\x12)\n\x07\x61nswers\x18\x01 \x03(\x0b\x32\x18.swarm.api.v1.SiteAnswer\x12\x10\n\x08since_ns\x18\x02 \x01(\x03\x32\x93\x01\n\x08SiteNode\x12@\n\x05Visit\x12\x1a.swarm.api.v1.VisitRequest\x1a\x1b.swarm.api.v1.VisitResponse\x12\x45\n\tVisitTask\x12\x1e.swarm.api.v1.VisitTaskRequest\x1a\x18.swarm.api.v1.SiteAnswerb\x06proto3')
 
 _globals = globals()
 _builder.BuildMessageAndEnumDescriptors(DESCRIPTOR, _globals)
@@ -35,10 +35,12 @@ if not _descriptor._USE_C_DESCRIPTORS:
   _globals['_VISITREQUEST']._serialized_end=86
   _globals['_VISITRESPONSE']._serialized_start=88
   _globals['_VISITRESPONSE']._serialized_end=146
-  _globals['_SITEANSWER']._serialized_start=148
-  _globals['_SITEANSWER']._serialized_end=231
-  _globals['_SITEFAILURE']._serialized_start=233
-  _globals['_SITEFAILURE']._serialized_end=307
-  _globals['_SITENODE']._serialized_start=309
-  _globals['_SITENODE']._serialized_end=385
+  _globals['_VISITTASKREQUEST']._serialized_start=148
+  _globals['_VISITTASKREQUEST']._serialized_end=225
+  _globals['_SITEANSWER']._serialized_start=227
+  _globals['_SITEANSWER']._serialized_end=310
+  _globals['_SITEFAILURE']._serialized_start=312
+  _globals['_SITEFAILURE']._serialized_end=386
+  _globals['_SITENODE']._serialized_start=389
+  _globals['_SITENODE']._serialized_end=536
 # @@protoc_insertion_point(module_scope)

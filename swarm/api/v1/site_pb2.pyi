@@ -63,6 +63,36 @@ class VisitResponse(_message.Message):
 Global___VisitResponse: _TypeAlias = VisitResponse  # noqa: Y015
 
 @_typing.final
+class VisitTaskRequest(_message.Message):
+    """The proxy turns a visit to a protected site away. One of the site's tasks then gets this request."""
+
+    DESCRIPTOR: _descriptor.Descriptor
+
+    TASK_ID_FIELD_NUMBER: _builtins.int
+    PORT_FIELD_NUMBER: _builtins.int
+    HOST_FIELD_NUMBER: _builtins.int
+    PATH_FIELD_NUMBER: _builtins.int
+    task_id: _builtins.str
+    port: _builtins.int
+    host: _builtins.str
+    path: _builtins.str
+    def __init__(
+        self,
+        *,
+        task_id: _builtins.str = ...,
+        port: _builtins.int = ...,
+        host: _builtins.str = ...,
+        path: _builtins.str = ...,
+    ) -> None: ...
+    _HasFieldArgType: _TypeAlias = _Never  # noqa: Y015
+    def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["host", b"host", "path", b"path", "port", b"port", "task_id", b"task_id"]  # noqa: Y015
+    def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
+    def WhichOneof(self, oneof_group: _Never) -> None: ...
+
+Global___VisitTaskRequest: _TypeAlias = VisitTaskRequest  # noqa: Y015
+
+@_typing.final
 class SiteAnswer(_message.Message):
     DESCRIPTOR: _descriptor.Descriptor
 

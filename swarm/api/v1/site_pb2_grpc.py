@@ -40,6 +40,11 @@ class SiteNodeStub:
                 request_serializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitRequest.SerializeToString,
                 response_deserializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitResponse.FromString,
                 _registered_method=True)
+        self.VisitTask = channel.unary_unary(
+                '/swarm.api.v1.SiteNode/VisitTask',
+                request_serializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitTaskRequest.SerializeToString,
+                response_deserializer=swarm_dot_api_dot_v1_dot_site__pb2.SiteAnswer.FromString,
+                _registered_method=True)
 
 
 class SiteNodeServicer:
@@ -52,6 +57,13 @@ class SiteNodeServicer:
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')
 
+    def VisitTask(self, request, context):
+        """Fails with NOT_FOUND if the task doesn't run on this node.
+        """
+        context.set_code(grpc.StatusCode.UNIMPLEMENTED)
+        context.set_details('Method not implemented!')
+        raise NotImplementedError('Method not implemented!')
+
 
 def add_SiteNodeServicer_to_server(servicer, server):
     rpc_method_handlers = {
@@ -59,6 +71,11 @@ def add_SiteNodeServicer_to_server(servicer, server):
                     servicer.Visit,
                     request_deserializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitRequest.FromString,
                     response_serializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitResponse.SerializeToString,
+            ),
+            'VisitTask': grpc.unary_unary_rpc_method_handler(
+                    servicer.VisitTask,
+                    request_deserializer=swarm_dot_api_dot_v1_dot_site__pb2.VisitTaskRequest.FromString,
+                    response_serializer=swarm_dot_api_dot_v1_dot_site__pb2.SiteAnswer.SerializeToString,
             ),
     }
     generic_handler = grpc.method_handlers_generic_handler(
@@ -89,6 +106,33 @@ class SiteNode:
             '/swarm.api.v1.SiteNode/Visit',
             swarm_dot_api_dot_v1_dot_site__pb2.VisitRequest.SerializeToString,
             swarm_dot_api_dot_v1_dot_site__pb2.VisitResponse.FromString,
+            options,
+            channel_credentials,
+            insecure,
+            call_credentials,
+            compression,
+            wait_for_ready,
+            timeout,
+            metadata,
+            _registered_method=True)
+
+    @staticmethod
+    def VisitTask(request,
+            target,
+            options=(),
+            channel_credentials=None,
+            call_credentials=None,
+            insecure=False,
+            compression=None,
+            wait_for_ready=None,
+            timeout=None,
+            metadata=None):
+        return grpc.experimental.unary_unary(
+            request,
+            target,
+            '/swarm.api.v1.SiteNode/VisitTask',
+            swarm_dot_api_dot_v1_dot_site__pb2.VisitTaskRequest.SerializeToString,
+            swarm_dot_api_dot_v1_dot_site__pb2.SiteAnswer.FromString,
             options,
             channel_credentials,
             insecure,

@@ -286,8 +286,21 @@ def list_urls(spec: api.ServiceSpec) -> list[str]:
 
 def list_sites(spec: api.ServiceSpec) -> list[str]:
     """Return the URL with which a visit tries each domain. A wildcard has none."""
-    entries = (one for one in _list_checked(spec) if is_domain(one.name))
-    return sorted(f"https://{one.name}{_visited_path_of(spec, one)}" for one in entries)
+    return sorted(_url_of(spec, one) for one in _list_checked(spec) if is_domain(one.name))
+
+
+def find_site_pages(spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
+    """Map each visited URL to the port and the page that its program gets, if that is HTTP."""
+    found: dict[str, tuple[int, Page]] = {}
+    for one in _list_checked(spec):
+        if is_domain(one.name) and one.port and not one.protocol:
+            path = _page_of(spec, one) if one.strip_path else _visited_path_of(spec, one)
+            found[_url_of(spec, one)] = one.port, Page(one.name, path)
+    return found
+
+
+def _url_of(spec: api.ServiceSpec, domain: api.Domain) -> str:
+    return f"https://{domain.name}{_visited_path_of(spec, domain)}"
 
 
 def _list_checked(spec: api.ServiceSpec) -> list[api.Domain]:

@@ -1,7 +1,7 @@
 """Judge and describe what a service's sites have answered (docs/design/deployments.md)."""
 
-from collections.abc import Iterable, Sequence
-from dataclasses import dataclass
+from collections.abc import Iterable, Mapping, Sequence
+from dataclasses import dataclass, field
 
 from swarm import api
 from swarm.model.text import join_names
@@ -32,16 +32,26 @@ class Page:
 
 
 @dataclass(frozen=True, slots=True)
+class TaskVisit:
+    """A request that a task's own node sends to it, without the proxy."""
+
+    node_id: str
+    request: api.VisitTaskRequest
+
+
+@dataclass(frozen=True, slots=True)
 class Visit:
     """The first of `node_ids` that can be reached sends `request`.
 
-    If none can, all sites get `error` as their answer.
+    If none can, all sites get `error` as their answer. The proxy answers for a protected site
+    without asking its program, so `task_visit_by_url` has a second request for it.
     """
 
     service_id: str
     request: api.VisitRequest
     node_ids: Sequence[str]
     error: str
+    task_visit_by_url: Mapping[str, TaskVisit] = field(default_factory=dict[str, TaskVisit])
 
     def answer_with_error(self) -> list[api.SiteAnswer]:
         return [api.SiteAnswer(url=url, error=self.error) for url in self.request.urls]
@@ -55,6 +65,11 @@ def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
 def is_working(status: int) -> bool:
     """Return True if an HTTP status shows a working program. 0 means that none has arrived."""
     return 0 < status < _FIRST_SERVER_ERROR
+
+
+def is_turned_away(status: int) -> bool:
+    """Return True if a site's protection may have answered in place of its program."""
+    return status in _PROTECTED
 
 
 def is_worse(status: int, before: int) -> bool:

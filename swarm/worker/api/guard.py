@@ -58,6 +58,7 @@ _RULE_BY_METHOD: Final = {
     "/swarm.api.v1.LogNode/ReadOlder": _ANY_MANAGER,
     "/swarm.api.v1.NetworkNode/Examine": _ANY_MANAGER,
     "/swarm.api.v1.SiteNode/Visit": _ANY_MANAGER,
+    "/swarm.api.v1.SiteNode/VisitTask": _ANY_MANAGER,
     "/swarm.api.v1.TaskNode/Measure": _ANY_MANAGER,
     "/swarm.api.v1.UsageNode/Report": _ANY_MANAGER,
     "/swarm.api.v1.VolumeNode/CompareFiles": _ANY_MANAGER,

@@ -1,10 +1,13 @@
-"""The gRPC service that sends requests through this node's proxy, as a visitor would."""
+"""The gRPC service that sends requests through this node's proxy, or to one of its tasks."""
 
 from __future__ import annotations
 
 import asyncio
+from collections.abc import Mapping
 from importlib import import_module
 from urllib.parse import urlsplit
+
+import grpc
 
 from swarm import api
 from swarm.api.v1.site_pb2_grpc import SiteNodeServicer, add_SiteNodeServicer_to_server
@@ -15,16 +18,24 @@ from swarm.model.services.sites import (
     NO_ROUTE_HEADER,
     OUTAGE_HEADER,
     VISIT_USER_AGENT,
+    Page,
 )
 from swarm.worker.api.guard import Context
+from swarm.worker.core.tasks.task import TaskStateMachine
+from swarm.worker.runtime.driver import Runtime, RuntimeFailed
+from swarm.worker.task_connection import open_socket_to_task, request_status
 
 _GRPC_HEADERS = {"Content-Type": "application/grpc", "TE": "trailers"}
 # This is a message without fields, after gRPC's flag for compression and its length.
 _EMPTY_GRPC_MESSAGE = bytes(5)
+_CLOSED_PORT = "no container accepts connections on its port"
 
 
 class SiteNode(SiteNodeServicer):
     add_to_server = add_SiteNodeServicer_to_server
+
+    def __init__(self, runtime: Runtime, task_by_id: Mapping[str, TaskStateMachine]) -> None:
+        self._runtime, self._task_by_id = runtime, task_by_id
 
     async def Visit(  # type: ignore[override]
         self, request: api.VisitRequest, context: Context
@@ -33,6 +44,21 @@ class SiteNode(SiteNodeServicer):
         await asyncio.to_thread(import_module, "aiohttp")
         visits = (_visit(url, request.address) for url in request.urls[:DOMAINS_PER_SERVICE_MAX])
         return api.VisitResponse(answers=await asyncio.gather(*visits))
+
+    async def VisitTask(  # type: ignore[override]
+        self, request: api.VisitTaskRequest, context: Context
+    ) -> api.SiteAnswer:
+        task = self._task_by_id.get(request.task_id)
+        if not (task and task.running):
+            await context.abort(grpc.StatusCode.NOT_FOUND, "The task doesn't run.")
+        try:
+            # This only describes a task that runs.
+            started = await self._runtime.start(request.task_id)
+            with await open_socket_to_task(started, request.port) as sock:
+                status = await request_status(sock, Page(request.host, request.path))
+        except RuntimeFailed:
+            return api.SiteAnswer(error=_CLOSED_PORT)
+        return api.SiteAnswer(status=status, error="" if status else "its container is silent")
 
 
 async def _visit(url: str, address: str) -> api.SiteAnswer:
@@ -68,5 +94,5 @@ async def _send_request(url: str, address: str) -> api.SiteAnswer:
         if NO_ROUTE_HEADER in answer.headers:
             return api.SiteAnswer(url=url, error="the proxy lacks its route or a middleware")
         if OUTAGE_HEADER in answer.headers:
-            return api.SiteAnswer(url=url, error="no container accepts connections on its port")
+            return api.SiteAnswer(url=url, error=_CLOSED_PORT)
         return api.SiteAnswer(url=url, status=answer.status)

@@ -7,9 +7,10 @@ from collections.abc import Iterable
 from swarm import api
 from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
-from swarm.model.networks.domains import list_sites
+from swarm.manager.core.store.domains import find_protections
+from swarm.model.networks.domains import find_site_pages, is_closed, list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero
-from swarm.model.services.sites import Visit, domain_of
+from swarm.model.services.sites import TaskVisit, Visit, domain_of
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.time.durations import NS_PER_SECOND
 
@@ -34,7 +35,32 @@ def plan_visit(view: View, service: api.Service) -> Visit | None:
     tasks = (task for task in view.running_tasks(proxy.id) if not is_on_down_node(view, task))
     node_ids = sorted({task.node_id for task in tasks})[:_NODES_MAX]
     error = f"the nodes of {proxy.name} are silent" if node_ids else f"{proxy.name} isn't running"
-    return Visit(service.id, request, node_ids, error)
+    return Visit(service.id, request, node_ids, error, _plan_task_visits(view, service))
+
+
+def _plan_task_visits(view: View, service: api.Service) -> dict[str, TaskVisit]:
+    """Map the URL of each site with passwords or allowed addresses to a request to one task."""
+    visits: dict[str, TaskVisit] = {}
+    for url, (port, page) in find_site_pages(view.current_spec(service.id)).items():
+        protections = find_protections(view, page.host)
+        # A program may need the headers or the path that a middleware gives it.
+        if not is_closed(protections) or protections.middlewares:
+            continue
+        if task := _find_newest_server(view, service, port):
+            request = api.VisitTaskRequest(
+                task_id=task.id, port=port, host=page.host, path=page.path
+            )
+            visits[url] = TaskVisit(task.node_id, request)
+    return visits
+
+
+def _find_newest_server(view: View, service: api.Service, port: int) -> api.Task | None:
+    """Return the newest task that should answer on a domain's port. Old ones may have another."""
+    for task in filter(view.is_serving, reversed(list(view.tasks_of_service(service.id)))):
+        domains = (view.spec(service.id, task.revision) or api.ServiceSpec()).domains
+        if task.revision == service.task_revision or any(one.port == port for one in domains):
+            return task
+    return None
 
 
 def _find_proxy(view: View, number: int) -> tuple[api.Service, api.PortConfig] | None:
