@@ -48,10 +48,13 @@ from swarm.compose.specs.workflow import Workflow
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
 from swarm.model.networks import proxy
+from swarm.model.networks.domains import has_protections
+from swarm.model.networks.entrances import describe_port, list_bypasses
 from swarm.model.services.containers import REMOVE_AFTER_NS
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL, short_name
+from swarm.model.text import capitalize
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.
@@ -125,6 +128,7 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
         stack = _spare_deployed(client, stack, original, deployed, flags)
     declared_spec = stack.services[stack.names.index(original)]
     one_off = _one_off_spec(declared_spec, flags)
+    _check_ports(declared_spec, one_off)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
     name = one_off.annotations.name = _choose_name(client, original, flags["name"], declared)
@@ -231,6 +235,20 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     container.tty = not flags["no_tty"] and sys.stdin.isatty() and sys.stdout.isatty()
     container.attach_first = not flags["detach"] and (container.open_stdin or container.tty)
     return spec
+
+
+def _check_ports(original: api.ServiceSpec, one_off: api.ServiceSpec) -> None:
+    """Raise CliError if a published port would skip the protection of the service's domain.
+
+    The manager can't refuse it, because the container has no domain.
+    """
+    domains = {one.name: one for one in original.domains if has_protections(one)}
+    spec = api.ServiceSpec(domains=original.domains, endpoint=one_off.endpoint)
+    ports = {describe_port(port).title for port in one_off.endpoint.ports}
+    for one, protected in list_bypasses(spec, lambda name: domains.get(name, api.Domain())):
+        if one.title in ports:
+            problem = f"leads to port {one.port}, and skips the protection of {protected.title}."
+            raise CliError(f"{capitalize(one.title)} {problem} {one.remedy}")
 
 
 def _apply_command(

@@ -253,6 +253,23 @@ def test_bad_request_deploys_nothing(deployed, swarmctl, words, error):
     assert (done.code, done.err[: len(error)], deployed) == (1, error, [])
 
 
+@pytest.mark.parametrize(
+    ("port", "is_refused"),
+    [
+        ("81:80", True),
+        ("81:82", False),
+        ("127.0.0.1:81:80", False),
+        ("published=81,target=80,open=true", False),
+    ],
+)
+def test_run_opens_no_way_past_a_protection(deployed, swarmctl, port, is_refused):
+    domain = "x-domains: [{name: a.example, port: 80, allow: [192.0.2.7]}]"
+    Path("compose.yaml").write_text(SHOP.replace('ports: ["80:80"]', domain))
+    done = swarmctl("compose", "run", "-d", "-p", port, "web")
+    assert ("skips the protection of the domain a.example" in done.err) == is_refused
+    assert (done.code, bool(deployed)) == (is_refused, not is_refused)
+
+
 def test_up_sends_a_login_only_on_request(deployed, tmp_path, swarmctl, monkeypatch):
     pair = base64.b64encode(b"me:secret").decode()
     Path("config.json").write_text(json.dumps({"auths": {"a.example": {"auth": pair}}}))
