@@ -11,6 +11,7 @@ from swarm.manager.api.data.backup_targets import BackupTargetMethods
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.data import transfers
 from swarm.manager.core.datasets import rows
+from swarm.manager.core.orchestrator.updates.depends_on import is_migration
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View, is_down
@@ -18,7 +19,9 @@ from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.manager.image_nodes import Upload
 from swarm.model.services.containers import is_one_off
-from swarm.model.transfers import has_ended, is_running, used_node_ids
+from swarm.model.services.modes import is_job
+from swarm.model.services.tasks import is_terminal
+from swarm.model.transfers import has_ended, is_move, is_running, used_node_ids
 
 # A row takes at most this many of a request's ids: its own, a generation's and a dataset's.
 _IDS_PER_ROW = 3
@@ -181,12 +184,21 @@ def find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
             yield row
 
 
+def _is_finished_job(view: View, replica: rows.Replica) -> bool:
+    """Return True for a job or a migration that has nothing left to run."""
+    if not (is_job(replica.spec) or is_migration(view, replica.service)):
+        return False
+    return all(map(is_terminal, view.tasks_of_service(replica.service.id)))
+
+
 def to_transfer_view(view: View, transfer: api.Transfer) -> api.TransferView:
     dataset = dataset_of(view, transfer)
     is_there = transfer.node_id == dataset.node_id or view.node(transfer.node_id) is None
     is_lost = bool(transfer.node_id) and is_down(view.node(transfer.node_id))
     # If the node is lost, these are the services that start elsewhere. No one-off container does.
     users = [r for r in rows.list_replicas(view, dataset) if not (is_lost and is_one_off(r.spec))]
+    if is_move(transfer):
+        users = [one for one in users if not _is_finished_job(view, one)]
     return api.TransferView(
         transfer=transfer,
         hostname=rows.node_name(view, dataset) if is_there else view.node_name(transfer.node_id),

@@ -7,8 +7,10 @@ import pytest
 
 from swarm import api
 from swarm.manager.api.data.transfers import TransferMethods, to_transfer_view
+from swarm.model.messages import copy_with
 from swarm.model.services.containers import new_container_spec
 from tests.support.cores.data_cluster import shop
+from tests.support.cores.releases import with_migration
 
 
 async def show_transfer(cluster, answer_by_node, ids=()) -> tuple[str, str]:
@@ -61,3 +63,22 @@ def test_one_off_container_isnt_said_to_start_elsewhere() -> None:
     cluster.lose("a")
     assert user.name in to_transfer_view(cluster.store, transfer).services
     assert "once" not in to_transfer_view(cluster.store, transfer).services
+
+
+@pytest.mark.parametrize("as_job", [True, False])
+def test_finished_migration_isnt_said_to_run_again(as_job: bool) -> None:
+    cluster = shop()
+    (dataset,) = cluster.store.rows(api.Dataset)
+    move = api.Transfer(kind=api.TRANSFER_KIND_FAILOVER, dataset_id=dataset.id, node_id="a")
+    user = cluster.store.service_by_name(to_transfer_view(cluster.store, move).services[0])
+    _, migrate, web = with_migration("v1", as_job=as_job)
+    migrate.task.container.mounts.extend(cluster.store.current_spec(user.id).task.container.mounts)
+    cluster.create_service("migrate", migrate)
+    cluster.create_service("web", web)
+    cluster.obey()
+    assert "migrate" in to_transfer_view(cluster.store, move).services
+    (task,) = cluster.running(cluster.store.service_by_name("migrate").id)
+    cluster.report(task, api.TASK_STATE_COMPLETE)
+    assert to_transfer_view(cluster.store, move).services == ["g_db", "g_web"]
+    restore = copy_with(move, kind=api.TRANSFER_KIND_RESTORE)
+    assert "migrate" in to_transfer_view(cluster.store, restore).services
