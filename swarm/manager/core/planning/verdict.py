@@ -91,7 +91,7 @@ def judge_stack(
     is_complete = bool(releases or not view.releases_of(stack)) and not missing
     survival = _judge_survival(view, stack, problems, begin_drill, is_complete=is_complete)
     unknown = [name for name, found in addresses_by_domain.items() if is_domain(name) and not found]
-    if unknown and survival.level == _GOOD:
+    if unknown and survival.level == _GOOD and not _needs_no_standby(view, stack):
         # The drill can't see whether these domains lead only to the dead machine.
         names = join_names(sorted(unknown), _NAMES_SHOWN)
         survival = _line(_WEAK, survival.text, f"But DNS gave no address for {names}.")
@@ -228,6 +228,11 @@ def _describe_service(
     return f"{subject}{still} {verb} {urls}".rstrip() + "."
 
 
+def _needs_no_standby(view: View, stack: str) -> bool:
+    """Return True for a preview that hasn't asked for a standby."""
+    return bool(find_source(view, stack)) and not _list_excepted(view, stack, "standby")
+
+
 def _judge_survival(
     view: View,
     stack: str,
@@ -240,7 +245,7 @@ def _judge_survival(
     for dataset in datasets:
         if takeover := describe_takeover(view, dataset):
             return _line(_BAD, f"{rows.node_name(view, dataset)} is down. The data {takeover}")
-    if find_source(view, stack) and not _list_excepted(view, stack, "standby"):
+    if _needs_no_standby(view, stack):
         return _line(_GOOD, "no, because it is a preview that needs no standby.")
     if {policy_of(view, row).mode for row in datasets} == {OFF} and is_isolated(view, stack):
         return _line(_GOOD, "no, because it is a copy that needs no standby.")

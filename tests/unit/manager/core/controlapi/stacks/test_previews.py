@@ -355,7 +355,7 @@ def test_verdict_asks_for_no_standby_or_backup(cluster, allowed, outside):
     web.task.container.mounts.add(type=api.MOUNT_TYPE_VOLUME, source="data", target="/d")
     cluster.preview(web)
     cluster.pass_time(12)
-    lines = check_stack(cluster, "pr-1").verdict[1:4]
+    lines = check_stack(cluster, "pr-1", {"pr.test": ()}).verdict[1:4]
     assert [line.text for line in lines] == [
         "no, because it is a preview that needs no standby.",
         "none, because it is a preview with a clone of the data of shop.",
