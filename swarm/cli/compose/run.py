@@ -11,6 +11,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import click
@@ -35,7 +36,8 @@ from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
-from swarm.client.operations.images.images import has_image
+from swarm.client.operations.images.digests import is_pinned_to, keep_image
+from swarm.client.operations.images.images import find_image, has_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks.stacks import read_stack
 from swarm.client.operations.waiting.convergence import wait_for_dependencies
@@ -47,6 +49,7 @@ from swarm.compose.specs.names import Names
 from swarm.compose.specs.workflow import Workflow
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.messages import copy_with
 from swarm.model.networks import proxy
 from swarm.model.networks.domains import has_protections
 from swarm.model.networks.entrances import describe_port, list_bypasses
@@ -178,7 +181,7 @@ def _spare_deployed(
 ) -> Stack:
     """Return a stack with only this service and the dependencies that are missing or stopped."""
     started = {view.service.name for view in deployed if not is_scaled_to_zero(view.spec)} - {name}
-    specs = [spec for spec in stack.services if spec.annotations.name not in started]
+    specs = [copy_with(spec) for spec in stack.services if spec.annotations.name not in started]
     containers = [spec.task.container for spec in specs]
     images = {container.image for container in containers}
     secret_names = {one.secret_name for container in containers for one in container.secrets}
@@ -192,6 +195,8 @@ def _spare_deployed(
         if one.image in images
         if flags["build"] or not has_image(client, one.image, one.own_image)
     ]
+    for spec in () if flags["build"] or flags["pull"] == "always" else specs:
+        _avoid_rolled_back_image(client, spec, deployed)
     return replace(
         stack,
         services=specs,
@@ -202,6 +207,25 @@ def _spare_deployed(
         notes=[one for one in stack.notes if is_new or one.text == UNSET_NOTE],
         files=(),
     )
+
+
+def _avoid_rolled_back_image(
+    client: Client, spec: api.ServiceSpec, deployed: Sequence[api.ServiceView]
+) -> None:
+    """Give the spec the deployed image if the stack has gone back from the last one built.
+
+    A rollback leaves the image's name with the abandoned code, which could repeat a bad migration.
+    """
+    name = spec.task.container.image
+    users = [view for view in deployed if is_pinned_to(view.spec, name)]
+    own = (view for view in users if view.service.name == spec.annotations.name)
+    if (view := next(chain(own, users), None)) is None or not (named := find_image(client, name)):
+        return
+    ending = f"@{named.image.id}"
+    if not view.spec.task.container.image.endswith(ending):
+        revisions = client.services.history(view.service.id).revisions
+        if any(one.spec.task.container.image.endswith(ending) for one in revisions):
+            keep_image(spec, view.spec)
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:

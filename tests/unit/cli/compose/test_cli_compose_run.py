@@ -12,6 +12,7 @@ from swarm.client.operations.files import file_images
 from swarm.client.operations.stacks import deployments
 from swarm.compose.files import persistent_paths
 from swarm.manager.core.controlapi.images import images
+from swarm.manager.core.controlapi.stacks import stack_rollback
 from tests.support.fakes.builder import DeployingManagers
 
 SHOP = """\
@@ -40,6 +41,13 @@ volumes: {data: }
 
 
 class Shop(DeployingManagers):
+    served_calls = (*DeployingManagers.served_calls, "ServiceHistory")
+
+    def ServiceHistory(self, request, _context):
+        store, key = self.cluster.store, request.reference
+        rows = (store.revision_row(key, number) for number in store.revisions_of_service(key))
+        return api.ServiceHistoryResponse(revisions=rows)
+
     def read_files(self, spec: api.ServiceSpec) -> dict[str, str]:
         """Return the content of each secret and config of a spec, by its target."""
         get, container = self.cluster.store.get, spec.task.container
@@ -135,6 +143,21 @@ def test_build_gives_only_the_command_a_new_image(shop: Shop) -> None:
     image = shop.run_once("--build", "web").task.container.image
     assert image == f"app:latest@{images.resolve(shop.cluster.store, 'app').id}"
     assert image != shop.spec_of("web").task.container.image
+
+
+def test_run_has_the_image_that_was_built_last(shop: Shop) -> None:
+    shop.run("compose", "build", "web")
+    assert shop.run_once("web").task.container.image != shop.spec_of("web").task.container.image
+
+
+@pytest.mark.parametrize("name", ["web", "shell"])
+def test_run_after_a_rollback_has_the_deployed_image(shop: Shop, name: str) -> None:
+    cluster, good = shop.cluster, shop.spec_of("web").task.container.image
+    shop.run("stack", "deploy", "--detach", "shop")
+    request = api.RollbackStackRequest(name="shop", to=1)
+    cluster.apply([stack_rollback.rollback(cluster.store, request, cluster.ids, 0, "ann")[0]])
+    assert shop.run_once(name).task.container.image == good
+    assert shop.run_once("--build", "web").task.container.image != good
 
 
 def test_service_of_a_profile_builds_only_a_missing_image(shop: Shop) -> None:
