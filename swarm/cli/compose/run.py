@@ -11,6 +11,7 @@ import sys
 from collections.abc import Mapping, Sequence
 from contextlib import redirect_stdout
 from dataclasses import replace
+from itertools import chain
 from typing import Any
 
 import click
@@ -35,7 +36,8 @@ from swarm.cli.service.port_flag import join_ports
 from swarm.cli.service.values import merge_env, to_map, updated_capabilities
 from swarm.client import Client, SwarmError
 from swarm.client.operations.containers import remove_if_exists
-from swarm.client.operations.images.images import has_image
+from swarm.client.operations.images.digests import is_pinned_to, keep_image
+from swarm.client.operations.images.images import find_image, has_image
 from swarm.client.operations.services import services_of
 from swarm.client.operations.stacks.stacks import read_stack
 from swarm.client.operations.waiting.convergence import wait_for_dependencies
@@ -47,11 +49,15 @@ from swarm.compose.specs.names import Names
 from swarm.compose.specs.workflow import Workflow
 from swarm.compose.stack import Stack
 from swarm.model.containers.detach_keys import DETACH_KEYS, DetachKeys
+from swarm.model.messages import copy_with
 from swarm.model.networks import proxy
+from swarm.model.networks.domains import has_protections
+from swarm.model.networks.entrances import describe_port, list_bypasses
 from swarm.model.services.containers import REMOVE_AFTER_NS
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.settings import CANARY, SCHEDULE, SNAPSHOT_AFTER, SNAPSHOT_BEFORE
 from swarm.model.stacks.stacks import CONTAINER_NAME_LABEL, ONE_OFF_OF_LABEL, RUN_LABEL, short_name
+from swarm.model.text import capitalize
 
 # A generated name is the service name plus "-run-" and 8 random characters. The service name is
 # truncated to this length, so that the result fits the limit of 63 characters.
@@ -125,6 +131,7 @@ def run(options: ComposeOptions, service: str, command: tuple[str, ...], **flags
         stack = _spare_deployed(client, stack, original, deployed, flags)
     declared_spec = stack.services[stack.names.index(original)]
     one_off = _one_off_spec(declared_spec, flags)
+    _check_ports(declared_spec, one_off)
     _apply_command(one_off.task.container, command, flags["entrypoint"])
     _apply_settings(one_off.task.container, project, flags)
     name = one_off.annotations.name = _choose_name(client, original, flags["name"], declared)
@@ -174,7 +181,7 @@ def _spare_deployed(
 ) -> Stack:
     """Return a stack with only this service and the dependencies that are missing or stopped."""
     started = {view.service.name for view in deployed if not is_scaled_to_zero(view.spec)} - {name}
-    specs = [spec for spec in stack.services if spec.annotations.name not in started]
+    specs = [copy_with(spec) for spec in stack.services if spec.annotations.name not in started]
     containers = [spec.task.container for spec in specs]
     images = {container.image for container in containers}
     secret_names = {one.secret_name for container in containers for one in container.secrets}
@@ -188,6 +195,8 @@ def _spare_deployed(
         if one.image in images
         if flags["build"] or not has_image(client, one.image, one.own_image)
     ]
+    for spec in () if flags["build"] or flags["pull"] == "always" else specs:
+        _avoid_rolled_back_image(client, spec, deployed)
     return replace(
         stack,
         services=specs,
@@ -198,6 +207,25 @@ def _spare_deployed(
         notes=[one for one in stack.notes if is_new or one.text == UNSET_NOTE],
         files=(),
     )
+
+
+def _avoid_rolled_back_image(
+    client: Client, spec: api.ServiceSpec, deployed: Sequence[api.ServiceView]
+) -> None:
+    """Give the spec the deployed image if the stack has gone back from the last one built.
+
+    A rollback leaves the image's name with the abandoned code, which could repeat a bad migration.
+    """
+    name = spec.task.container.image
+    users = [view for view in deployed if is_pinned_to(view.spec, name)]
+    own = (view for view in users if view.service.name == spec.annotations.name)
+    if (view := next(chain(own, users), None)) is None or not (named := find_image(client, name)):
+        return
+    ending = f"@{named.image.id}"
+    if not view.spec.task.container.image.endswith(ending):
+        revisions = client.services.history(view.service.id).revisions
+        if any(one.spec.task.container.image.endswith(ending) for one in revisions):
+            keep_image(spec, view.spec)
 
 
 def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.ServiceSpec:
@@ -231,6 +259,20 @@ def _one_off_spec(original: api.ServiceSpec, flags: dict[str, Any]) -> api.Servi
     container.tty = not flags["no_tty"] and sys.stdin.isatty() and sys.stdout.isatty()
     container.attach_first = not flags["detach"] and (container.open_stdin or container.tty)
     return spec
+
+
+def _check_ports(original: api.ServiceSpec, one_off: api.ServiceSpec) -> None:
+    """Raise CliError if a published port would skip the protection of the service's domain.
+
+    The manager can't refuse it, because the container has no domain.
+    """
+    domains = {one.name: one for one in original.domains if has_protections(one)}
+    spec = api.ServiceSpec(domains=original.domains, endpoint=one_off.endpoint)
+    ports = {describe_port(port).title for port in one_off.endpoint.ports}
+    for one, protected in list_bypasses(spec, lambda name: domains.get(name, api.Domain())):
+        if one.title in ports:
+            problem = f"leads to port {one.port}, and skips the protection of {protected.title}."
+            raise CliError(f"{capitalize(one.title)} {problem} {one.remedy}")
 
 
 def _apply_command(
