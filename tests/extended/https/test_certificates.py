@@ -117,8 +117,8 @@ def count_orders(site: HttpsSite) -> int:
 
 
 def count_in_task_logs(nodes: Sequence[Node], text: str) -> int:
-    logs = (log for node in nodes for log in node.path(STATE).rglob("log") if log.is_file())
-    return sum(log.read_bytes().count(text.encode()) for log in logs)
+    segments = (one for n in nodes for one in n.path(STATE).glob("node/worker/logs/*/[0-9]*"))
+    return sum(segment.read_bytes().count(text.encode()) for segment in segments)
 
 
 def read_label(client: Client, name: str, label: str) -> str:
