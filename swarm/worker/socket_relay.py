@@ -20,8 +20,8 @@ _CHUNK_BYTES = 1 << 14
 _DELETION_POLL_S = 1.0
 _ACCEPT_PAUSE_S = 0.1  # avoids a busy loop when out of file descriptors or threads
 _RECONNECT_PAUSE_MS = 200
-# Traefik drops a service's routes if a request fails in the middle of its refresh. So the clients
-# of this socket wait while swarmd is away.
+# A proxy can drop a service's routes if a request fails in the middle of its refresh. So the
+# clients of this socket wait while swarmd is away.
 _PROXY_SOCKET = "docker-read.sock"
 
 
