@@ -300,7 +300,7 @@ start_in_background() {
 # has started fails requests during a restart, unless it is paused (swarm/worker/socket_relay.py).
 signal_proxy_relay() {
     # With -z, a pattern matches a single argument.
-    for relay in $(grep -lszx '/.*/swarm/worker/socket_relay\.py' /proc/[0-9]*/cmdline | cut -d/ -f3); do
+    grep -lszx '/.*/swarm/worker/socket_relay\.py' /proc/[0-9]*/cmdline | cut -d/ -f3 | while read -r relay; do
         if grep -qszx '/.*/docker-read\.sock' "/proc/$relay/cmdline"; then kill "-$1" "$relay" || :; fi
     done
 }
