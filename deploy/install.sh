@@ -344,9 +344,9 @@ if [ $start = no ]; then
     exit 0
 fi
 if was_renamed; then note_change; fi
-[ $changed = no ] || signal_proxy_relay STOP
 trap 'signal_proxy_relay CONT' EXIT
 trap 'exit 1' HUP INT TERM
+[ $changed = no ] || signal_proxy_relay STOP
 if [ $systemd = yes ] && [ -d /run/systemd/system ]; then
     start_with_systemd
 else
