@@ -7,7 +7,7 @@ from swarm.manager.core.datasets.rows import list_ties, on_node
 from swarm.manager.core.orchestrator.health.health_criteria import is_left_as_is, is_on_down_node
 from swarm.manager.core.orchestrator.updates.depends_on import (
     describe_wait,
-    is_migration,
+    runs_to_completion,
     waited_for,
 )
 from swarm.manager.core.state_machine import ManagerCore
@@ -66,7 +66,7 @@ def service_view(service: api.Service, store: Store, *, short: bool = False) -> 
             answer.previous_spec.CopyFrom(previous)
     row = store.revision_row(service.id, service.revision)
     answer.spec_created_at_ns = row.meta.created_at_ns if row is not None else 0
-    if is_job(answer.spec) or is_migration(store, service):
+    if runs_to_completion(store, service):
         answer.completed_tasks = store.completed_slots(
             service.id, service.task_revision, service.run.number
         )

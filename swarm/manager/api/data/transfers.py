@@ -11,7 +11,7 @@ from swarm.manager.api.data.backup_targets import BackupTargetMethods
 from swarm.manager.core.controlapi import objects
 from swarm.manager.core.controlapi.data import transfers
 from swarm.manager.core.datasets import rows
-from swarm.manager.core.orchestrator.updates.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.depends_on import runs_to_completion
 from swarm.manager.core.requests.requests import RequestIds
 from swarm.manager.core.scheduler.destinations import dataset_of
 from swarm.manager.core.store import View, is_down
@@ -19,7 +19,6 @@ from swarm.manager.core.transfers.concurrency_limits import waits_for
 from swarm.manager.core.transfers.outcomes import as_text
 from swarm.manager.image_nodes import Upload
 from swarm.model.services.containers import is_one_off
-from swarm.model.services.modes import is_job
 from swarm.model.services.tasks import is_terminal
 from swarm.model.transfers import has_ended, is_move, is_running, used_node_ids
 
@@ -186,7 +185,7 @@ def find_created(view: View, request_id: str) -> Iterator[api.Transfer]:
 
 def _is_finished_job(view: View, replica: rows.Replica) -> bool:
     """Return True for a job or a migration that has nothing left to run."""
-    if not (is_job(replica.spec) or is_migration(view, replica.service)):
+    if not runs_to_completion(view, replica.service):
         return False
     return all(map(is_terminal, view.tasks_of_service(replica.service.id)))
 

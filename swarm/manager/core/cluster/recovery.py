@@ -14,7 +14,7 @@ from swarm.manager.core.consensus.consensus import AppliedEntry
 from swarm.manager.core.consensus.raft.confchange import conf_state_after
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.orchestrator.jobs import runs
-from swarm.manager.core.orchestrator.updates.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.depends_on import runs_to_completion
 from swarm.manager.core.scheduler.demand import demand_of
 from swarm.manager.core.store import Applied, Store, StoreChange, View
 from swarm.manager.core.store.objects import deletion_of, replacement_of
@@ -22,7 +22,6 @@ from swarm.manager.core.store.snapshot import StoreImage
 from swarm.model.cluster.ca import NewRoot
 from swarm.model.messages import copy_with
 from swarm.model.networks.networks import NONE, predefined_network_of
-from swarm.model.services.modes import is_job
 from swarm.model.services.schedules import is_scheduled
 from swarm.model.text import truncate_id
 from swarm.model.time.cron import format_time
@@ -240,7 +239,7 @@ def _silence(view: View, now_ns: int, *, allows_outbound: bool) -> Iterator[api.
         is_harmful = _writes_to_shared_volume(spec) or not (allows_outbound or _can_be_sealed(spec))
         if is_scheduled(service):
             runs.stop_run(changed, "this cluster is a test restore", now_ns)
-        elif is_job(spec) or is_migration(view, service) or is_harmful:
+        elif runs_to_completion(view, service) or is_harmful:
             changed.run_skipped = True
         else:
             continue

@@ -12,7 +12,7 @@ from swarm import api
 from swarm.manager.core.allocator.revision import is_same_version, without_restarts
 from swarm.manager.core.controlapi.stacks.release_result import specs_of
 from swarm.manager.core.orchestrator.health.health_criteria import criteria_of
-from swarm.manager.core.orchestrator.updates.depends_on import is_migration
+from swarm.manager.core.orchestrator.updates.depends_on import runs_to_completion
 from swarm.manager.core.store import View
 from swarm.model.networks.ports import is_server
 from swarm.model.services.health import (
@@ -22,7 +22,7 @@ from swarm.model.services.health import (
     judge_replica,
     judge_service,
 )
-from swarm.model.services.modes import is_job, is_scaled_to_zero
+from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.tasks import slot_key
 from swarm.model.services.updates import is_paused, writes_data
 from swarm.model.stacks.stacks import ONE_OFF_OF_LABEL
@@ -167,7 +167,7 @@ def _runs_entry(view: View, service: api.Service, entry: api.ReleasedService) ->
 def _is_lasting(view: View, service: api.Service) -> bool:
     spec = view.current_spec(service.id)
     is_one_off = ONE_OFF_OF_LABEL in spec.annotations.labels
-    return not (is_job(spec) or is_one_off or is_migration(view, service))
+    return not (is_one_off or runs_to_completion(view, service))
 
 
 def _match_versions(

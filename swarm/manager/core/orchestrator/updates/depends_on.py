@@ -64,6 +64,11 @@ def is_migration(view: View, service: api.Service) -> bool:
     return next(view.services_awaiting(service.name), None) is not None
 
 
+def runs_to_completion(view: View, service: api.Service) -> bool:
+    """Return True for a job or a migration, whose tasks are meant to end."""
+    return is_job(view.current_spec(service.id)) or is_migration(view, service)
+
+
 def is_held_by_failure(view: View, service: api.Service) -> bool:
     """Return True if the update of a dependency has failed while the service waited."""
     spec = view.spec(service.id, service.revision) if service.held else None
