@@ -27,9 +27,10 @@ def visit_sites(cluster: Cluster, visit: Visit, view: View) -> ev.SitesVisited:
         task for task in placed if cluster.machines[task.node_id].containers.is_running(task.id)
     ]
     is_lost = cluster.loop.now < cluster.scenario.fault_period_s and rng.random() < _LOST_SHARE
-    if is_lost or not (tasks and visit.node_ids):
-        return ev.SitesVisited(visit.service_id, visit.answer_with_error())
+    if is_lost or not tasks or (visit.request.urls and not visit.node_ids):
+        silent = [api.SiteAnswer(url=url, error=visit.error) for url in visit.urls]
+        return ev.SitesVisited(visit.service_id, silent)
     spec = view.spec(visit.service_id, rng.choice(tasks).revision) or api.ServiceSpec()
     status = 500 if BROKEN_SITE in spec.task.container.labels else 200
-    answers = [api.SiteAnswer(url=url, status=status) for url in visit.request.urls]
+    answers = [api.SiteAnswer(url=url, status=status) for url in visit.urls]
     return ev.SitesVisited(visit.service_id, answers)

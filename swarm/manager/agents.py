@@ -46,7 +46,7 @@ from swarm.model.limits import (
     VISIT_TIMEOUT_S,
 )
 from swarm.model.networks.networks import has_networks
-from swarm.model.services.sites import Visit, is_turned_away, is_working
+from swarm.model.services.sites import TaskVisit, Visit, merge_answers
 from swarm.model.text import blank_unprintable, join_lines
 
 if TYPE_CHECKING:
@@ -439,8 +439,10 @@ async def examine_networks(
 
 async def visit_sites(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
     """Return an answer for each of the visit's sites, even if no node can be reached."""
-    answers = await _visit_proxy(agents, visit)
-    return await asyncio.gather(*(_visit_task(agents, visit, answer) for answer in answers))
+    of_proxy = await _visit_proxy(agents, visit)
+    direct = visit.select_task_visits(of_proxy).items()
+    of_tasks = await asyncio.gather(*(_visit_task(agents, url, one) for url, one in direct))
+    return merge_answers(of_proxy, filter(None, of_tasks))
 
 
 async def _visit_proxy(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
@@ -454,19 +456,18 @@ async def _visit_proxy(agents: Agents, visit: Visit) -> list[api.SiteAnswer]:
     return visit.answer_with_error()
 
 
-async def _visit_task(agents: Agents, visit: Visit, of_proxy: api.SiteAnswer) -> api.SiteAnswer:
-    """Return the failure of the program behind a site's protection, or else the proxy's answer."""
-    direct = visit.task_visit_by_url.get(of_proxy.url)
-    if direct is None or not is_turned_away(of_proxy.status):
-        return of_proxy
-    for node_id, address in agents.addresses([direct.node_id]).items():
+async def _visit_task(agents: Agents, url: str, visit: TaskVisit) -> api.SiteAnswer | None:
+    """Return None if the node has an older release, which lacks this method."""
+    for node_id, address in agents.addresses([visit.node_id]).items():
         async with agents.open_channel(address, node_id) as channel:
-            # The task may just have stopped, and a node of an older release lacks this method.
-            with suppress(grpc.aio.AioRpcError):
+            try:
                 stub = SiteNodeStub(channel)
-                found = await stub.VisitTask(direct.request, timeout=_VISIT_TIMEOUT_S)
-                return of_proxy if is_working(found.status) else _clean_answer(of_proxy.url, found)
-    return of_proxy
+                found = await stub.VisitTask(visit.request, timeout=_VISIT_TIMEOUT_S)
+                return _clean_answer(url, found)
+            except grpc.aio.AioRpcError as error:
+                if error.code() is grpc.StatusCode.UNIMPLEMENTED:
+                    return None
+    return api.SiteAnswer(url=url, error="the node of its container is silent")
 
 
 def _clean_answer(url: str, of_node: api.SiteAnswer) -> api.SiteAnswer:

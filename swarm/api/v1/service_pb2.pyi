@@ -1255,6 +1255,7 @@ class ServiceSpec(_message.Message):
     CONFINED_FIELD_NUMBER: _builtins.int
     ISOLATED_FIELD_NUMBER: _builtins.int
     DATA_FROM_FIELD_NUMBER: _builtins.int
+    UNSERVED_DOMAINS_FIELD_NUMBER: _builtins.int
     remove_after_ns: _builtins.int
     """If set, the service is removed this long after its last task ends. It allows at most one
     replica.
@@ -1311,6 +1312,12 @@ class ServiceSpec(_message.Message):
         other defaults, because Docker returns a spec as it was sent. This has no effect on tasks.
         """
 
+    @_builtins.property
+    def unserved_domains(self) -> _containers.RepeatedCompositeFieldContainer[_domain_pb2.Domain]:
+        """The domains that a preview has left out, without their protections. The proxy doesn't know
+        them, but the tasks must answer their pages as in production.
+        """
+
     def __init__(
         self,
         *,
@@ -1332,10 +1339,11 @@ class ServiceSpec(_message.Message):
         confined: _builtins.bool = ...,
         isolated: _builtins.bool = ...,
         data_from: _builtins.str = ...,
+        unserved_domains: _abc.Iterable[_domain_pb2.Domain] | None = ...,
     ) -> None: ...
     _HasFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "annotations", b"annotations", "endpoint", b"endpoint", "global_job", b"global_job", "global_service", b"global_service", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "update", b"update"]  # noqa: Y015
     def HasField(self, field_name: _HasFieldArgType) -> _builtins.bool: ...
-    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "data_from", b"data_from", "depends_on", b"depends_on", "domains", b"domains", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "isolated", b"isolated", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
+    _ClearFieldArgType: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns", "aliases", b"aliases", "annotations", b"annotations", "confined", b"confined", "data_from", b"data_from", "depends_on", b"depends_on", "domains", b"domains", "endpoint", b"endpoint", "explicit_defaults", b"explicit_defaults", "global_job", b"global_job", "global_service", b"global_service", "isolated", b"isolated", "mode", b"mode", "remove_after_ns", b"remove_after_ns", "replicated", b"replicated", "replicated_job", b"replicated_job", "rollback", b"rollback", "task", b"task", "unserved_domains", b"unserved_domains", "unstarted", b"unstarted", "update", b"update"]  # noqa: Y015
     def ClearField(self, field_name: _ClearFieldArgType) -> None: ...
     _WhichOneofReturnType__remove_after_ns: _TypeAlias = _typing.Literal["remove_after_ns"]  # noqa: Y015
     _WhichOneofArgType__remove_after_ns: _TypeAlias = _typing.Literal["_remove_after_ns", b"_remove_after_ns"]  # noqa: Y015

@@ -64,7 +64,7 @@ Global___VisitResponse: _TypeAlias = VisitResponse  # noqa: Y015
 
 @_typing.final
 class VisitTaskRequest(_message.Message):
-    """The proxy turns a visit to a protected site away. One of the site's tasks then gets this request."""
+    """A task gets this request if the proxy turns a visit away, or if a preview has left out its domain."""
 
     DESCRIPTOR: _descriptor.Descriptor
 
@@ -101,6 +101,7 @@ class SiteAnswer(_message.Message):
     ERROR_FIELD_NUMBER: _builtins.int
     HAS_EVER_ANSWERED_FIELD_NUMBER: _builtins.int
     url: _builtins.str
+    """For a domain that a preview has left out, this has the form "pr-12_web:8000/"."""
     status: _builtins.int
     """The HTTP status, or 0 if the site hasn't answered."""
     error: _builtins.str

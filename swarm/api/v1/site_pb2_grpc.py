@@ -58,8 +58,7 @@ class SiteNodeServicer:
         raise NotImplementedError('Method not implemented!')
 
     def VisitTask(self, request, context):
-        """Fails with NOT_FOUND if the task doesn't run on this node.
-        """
+        """Missing associated documentation comment in .proto file."""
         context.set_code(grpc.StatusCode.UNIMPLEMENTED)
         context.set_details('Method not implemented!')
         raise NotImplementedError('Method not implemented!')

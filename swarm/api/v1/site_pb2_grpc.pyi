@@ -35,7 +35,6 @@ class SiteNodeStub:
     def __new__(cls, channel: _aio.Channel) -> SiteNodeAsyncStub: ...
     Visit: _grpc.UnaryUnaryMultiCallable[_site_pb2.VisitRequest, _site_pb2.VisitResponse]
     VisitTask: _grpc.UnaryUnaryMultiCallable[_site_pb2.VisitTaskRequest, _site_pb2.SiteAnswer]
-    """Fails with NOT_FOUND if the task doesn't run on this node."""
 
 @_typing.type_check_only
 class SiteNodeAsyncStub(SiteNodeStub):
@@ -44,7 +43,6 @@ class SiteNodeAsyncStub(SiteNodeStub):
     def __init__(self, channel: _aio.Channel) -> None: ...
     Visit: _aio.UnaryUnaryMultiCallable[_site_pb2.VisitRequest, _site_pb2.VisitResponse]  # type: ignore[assignment]
     VisitTask: _aio.UnaryUnaryMultiCallable[_site_pb2.VisitTaskRequest, _site_pb2.SiteAnswer]  # type: ignore[assignment]
-    """Fails with NOT_FOUND if the task doesn't run on this node."""
 
 class SiteNodeServicer(metaclass=_abc_1.ABCMeta):
     """Agents serve this to managers."""
@@ -61,7 +59,6 @@ class SiteNodeServicer(metaclass=_abc_1.ABCMeta):
         self,
         request: _site_pb2.VisitTaskRequest,
         context: _ServicerContext,
-    ) -> _typing.Union[_site_pb2.SiteAnswer, _abc.Awaitable[_site_pb2.SiteAnswer]]:
-        """Fails with NOT_FOUND if the task doesn't run on this node."""
+    ) -> _typing.Union[_site_pb2.SiteAnswer, _abc.Awaitable[_site_pb2.SiteAnswer]]: ...
 
 def add_SiteNodeServicer_to_server(servicer: SiteNodeServicer, server: _typing.Union[_grpc.Server, _aio.Server]) -> None: ...

@@ -25,7 +25,7 @@ from swarm.client.operations.waiting.deployment_monitor import (
 )
 from swarm.client.operations.waiting.health import wait_until_working
 from swarm.client.operations.waiting.progress import Convergence, ServiceProgress
-from swarm.model.networks.domains import list_sites
+from swarm.model.networks.domains import find_unserved_pages, list_sites
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.updates import has_canary, is_rolling_back
@@ -54,7 +54,8 @@ def report_change(
     if not flags["detach"]:
         try:
             show_progress(client, view, name, quiet=quiet, timeout_ns=timeout_ns, scaling=scaling)
-            if list_sites(view.spec) and not (scaling or has_canary(view.service)):
+            is_visited = list_sites(view.spec) or find_unserved_pages(view.spec)
+            if is_visited and not (scaling or has_canary(view.service)):
                 request = api.CheckHealthRequest(service=view.service.id)
                 wait_until_working(client, request, wait_limit_s(timeout_ns) or math.inf)
         except SwarmError as error:

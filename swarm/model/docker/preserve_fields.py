@@ -36,6 +36,7 @@ def preserve_service_fields(spec: api.ServiceSpec, current: api.ServiceSpec) -> 
     spec.confined, spec.isolated = current.confined, current.isolated
     spec.data_from = current.data_from
     spec.domains.extend(current.domains)
+    spec.unserved_domains.extend(current.unserved_domains)
     spec.aliases.extend(current.aliases)
     spec.depends_on.extend(current.depends_on)
     _copy_unset(spec, current, ("remove_after_ns",))

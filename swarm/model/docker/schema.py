@@ -175,6 +175,7 @@ HIDDEN_FIELDS: Mapping[type[Message], tuple[str, ...]] = {
         "confined",
         "isolated",
         "data_from",
+        "unserved_domains",
     ),
     api.ContainerSpec: ("attach_first", "health_is_advisory"),
     api.NetworkReference: (

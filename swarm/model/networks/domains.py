@@ -119,6 +119,8 @@ def choose_port(spec: api.ServiceSpec, name: str, others: Collection[int]) -> in
 
 def check_domains(spec: api.ServiceSpec) -> None:
     """Raise ValueError if the proxy couldn't serve the spec's domains."""
+    if spec.unserved_domains:
+        check_domains(api.ServiceSpec(domains=spec.unserved_domains, task=spec.task))
     if not spec.domains:
         return
     if len(spec.domains) > DOMAINS_PER_SERVICE_MAX:
@@ -269,10 +271,10 @@ def find_awaited_pages(spec: api.ServiceSpec) -> dict[int, Page | None]:
     A port has no page unless it speaks plain HTTP.
     """
     # The last entry of a port wins, which is the one with the shortest path.
-    entries = sorted(_list_checked(spec), key=lambda one: (one.port, -len(one.path), one.name))
+    entries = _list_checked(spec, (*spec.domains, *spec.unserved_domains))
     return {
-        one.port: None if one.protocol else Page(one.name.replace("*", "www"), _page_of(spec, one))
-        for one in entries
+        one.port: None if one.protocol else Page(_host_of(one), _page_of(spec, one))
+        for one in sorted(entries, key=lambda one: (one.port, -len(one.path), one.name))
         if one.port
     }
 
@@ -286,26 +288,50 @@ def list_urls(spec: api.ServiceSpec) -> list[str]:
 
 def list_sites(spec: api.ServiceSpec) -> list[str]:
     """Return the URL with which a visit tries each domain. A wildcard has none."""
-    return sorted(_url_of(spec, one) for one in _list_checked(spec) if is_domain(one.name))
+    entries = _list_checked(spec, spec.domains)
+    return sorted(_url_of(spec, one) for one in entries if is_domain(one.name))
+
+
+def has_site(spec: api.ServiceSpec) -> bool:
+    """Return True if the service has a domain, or would have one outside of a preview."""
+    return bool(spec.domains or spec.unserved_domains)
 
 
 def find_site_pages(spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
     """Map each visited URL to the port and the page that its program gets, if that is HTTP."""
-    found: dict[str, tuple[int, Page]] = {}
-    for one in _list_checked(spec):
-        if is_domain(one.name) and one.port and not one.protocol:
+    pages = _list_pages(spec, (one for one in spec.domains if is_domain(one.name)))
+    return {_url_of(spec, one): (one.port, page) for one, page in pages}
+
+
+def find_unserved_pages(spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
+    """Do the same for the domains that a preview has left out.
+
+    Their keys name the service, because a URL would blame production for the preview's errors.
+    """
+    name, pages = spec.annotations.name, _list_pages(spec, spec.unserved_domains)
+    return {f"{name}:{one.port}{page.path}": (one.port, page) for one, page in pages}
+
+
+def _list_pages(
+    spec: api.ServiceSpec, entries: Iterable[api.Domain]
+) -> Iterator[tuple[api.Domain, Page]]:
+    for one in _list_checked(spec, entries):
+        if one.port and not one.protocol:
             path = _page_of(spec, one) if one.strip_path else _visited_path_of(spec, one)
-            found[_url_of(spec, one)] = one.port, Page(one.name, path)
-    return found
+            yield one, Page(_host_of(one), path)
+
+
+def _host_of(domain: api.Domain) -> str:
+    return domain.name.replace("*", "www")
 
 
 def _url_of(spec: api.ServiceSpec, domain: api.Domain) -> str:
     return f"https://{domain.name}{_visited_path_of(spec, domain)}"
 
 
-def _list_checked(spec: api.ServiceSpec) -> list[api.Domain]:
-    is_on = spec.domains and SITE_CHECK.value_in(spec) != NO_SITE_CHECK
-    return [domain for domain in spec.domains if is_on and not domain.skips_checks]
+def _list_checked(spec: api.ServiceSpec, entries: Iterable[api.Domain]) -> list[api.Domain]:
+    is_on = has_site(spec) and SITE_CHECK.value_in(spec) != NO_SITE_CHECK
+    return [domain for domain in entries if is_on and not domain.skips_checks]
 
 
 def _page_of(spec: api.ServiceSpec, domain: api.Domain) -> str:

@@ -44,7 +44,8 @@ class Visit:
     """The first of `node_ids` that can be reached sends `request`.
 
     If none can, all sites get `error` as their answer. The proxy answers for a protected site
-    without asking its program, so `task_visit_by_url` has a second request for it.
+    without asking its program, so `task_visit_by_url` has a second request for it. It also has the
+    only request for a domain that a preview has left out.
     """
 
     service_id: str
@@ -53,8 +54,29 @@ class Visit:
     error: str
     task_visit_by_url: Mapping[str, TaskVisit] = field(default_factory=dict[str, TaskVisit])
 
+    @property
+    def urls(self) -> list[str]:
+        return list(dict.fromkeys((*self.request.urls, *self.task_visit_by_url)))
+
     def answer_with_error(self) -> list[api.SiteAnswer]:
+        """Return the answers of the proxy's sites if no node can send `request`."""
         return [api.SiteAnswer(url=url, error=self.error) for url in self.request.urls]
+
+    def select_task_visits(self, of_proxy: Iterable[api.SiteAnswer]) -> dict[str, TaskVisit]:
+        """Return the requests for the sites about whose program the proxy has said nothing."""
+        known = {one.url for one in of_proxy if one.status not in _PROTECTED}
+        return {url: one for url, one in self.task_visit_by_url.items() if url not in known}
+
+
+def merge_answers(
+    of_proxy: Iterable[api.SiteAnswer], of_tasks: Iterable[api.SiteAnswer]
+) -> list[api.SiteAnswer]:
+    """Return one answer for each site. A working program keeps the status that visitors get."""
+    answer_by_url = {one.url: one for one in of_proxy}
+    for one in of_tasks:
+        if one.url not in answer_by_url or not is_working(one.status):
+            answer_by_url[one.url] = one
+    return list(answer_by_url.values())
 
 
 def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
@@ -65,11 +87,6 @@ def list_failed(answers: Iterable[api.SiteAnswer]) -> list[api.SiteAnswer]:
 def is_working(status: int) -> bool:
     """Return True if an HTTP status shows a working program. 0 means that none has arrived."""
     return 0 < status < _FIRST_SERVER_ERROR
-
-
-def is_turned_away(status: int) -> bool:
-    """Return True if a site's protection may have answered in place of its program."""
-    return status in _PROTECTED
 
 
 def is_worse(status: int, before: int) -> bool:

@@ -7,8 +7,6 @@ from collections.abc import Mapping
 from importlib import import_module
 from urllib.parse import urlsplit
 
-import grpc
-
 from swarm import api
 from swarm.api.v1.site_pb2_grpc import SiteNodeServicer, add_SiteNodeServicer_to_server
 from swarm.model.limits import DOMAINS_PER_SERVICE_MAX, VISIT_TIMEOUT_S
@@ -29,6 +27,7 @@ _GRPC_HEADERS = {"Content-Type": "application/grpc", "TE": "trailers"}
 # This is a message without fields, after gRPC's flag for compression and its length.
 _EMPTY_GRPC_MESSAGE = bytes(5)
 _CLOSED_PORT = "no container accepts connections on its port"
+_TIMED_OUT = f"the request timed out after {VISIT_TIMEOUT_S:g} s"
 
 
 class SiteNode(SiteNodeServicer):
@@ -50,14 +49,17 @@ class SiteNode(SiteNodeServicer):
     ) -> api.SiteAnswer:
         task = self._task_by_id.get(request.task_id)
         if not (task and task.running):
-            await context.abort(grpc.StatusCode.NOT_FOUND, "The task doesn't run.")
+            return api.SiteAnswer(error="its container has stopped")
         try:
-            # This only describes a task that runs.
-            started = await self._runtime.start(request.task_id)
-            with await open_socket_to_task(started, request.port) as sock:
-                status = await request_status(sock, Page(request.host, request.path))
+            async with asyncio.timeout(VISIT_TIMEOUT_S):
+                # This only describes a task that runs.
+                started = await self._runtime.start(request.task_id)
+                with await open_socket_to_task(started, request.port) as sock:
+                    status = await request_status(sock, Page(request.host, request.path))
         except RuntimeFailed:
             return api.SiteAnswer(error=_CLOSED_PORT)
+        except TimeoutError:
+            return api.SiteAnswer(error=_TIMED_OUT)
         return api.SiteAnswer(status=status, error="" if status else "its container is silent")
 
 
@@ -68,7 +70,7 @@ async def _visit(url: str, address: str) -> api.SiteAnswer:
         async with asyncio.timeout(VISIT_TIMEOUT_S):
             return await _send_request(url, address)
     except TimeoutError:
-        return api.SiteAnswer(url=url, error=f"the request timed out after {VISIT_TIMEOUT_S:g} s")
+        return api.SiteAnswer(url=url, error=_TIMED_OUT)
     except (aiohttp.ClientError, OSError, ValueError):
         return api.SiteAnswer(url=url, error="the connection to the proxy failed")
 

@@ -29,6 +29,8 @@ WEB = {
     "x-domains": [f"{DOMAIN}:8000"],
     "deploy": {"labels": {"swarm.snapshots": "true"}},
 }
+# This server knows no method.
+BROKEN = "from http.server import *; HTTPServer(('', 8000), BaseHTTPRequestHandler).serve_forever()"
 
 
 def test_job_makes_and_removes_a_protected_preview(tmp_path: Path) -> None:
@@ -73,3 +75,12 @@ def test_job_makes_and_removes_a_protected_preview(tmp_path: Path) -> None:
         until(lambda: visit(PREVIEW).endswith("404"), WAIT_S, "the preview's domain is gone")
         assert "pr-12" not in lab.swarmctl("volume ls") + lab.swarmctl("volume generation ls")
         assert visit(DOMAIN) == "orders 200"
+
+        # Without a domain of its own, a preview must answer the request for production's.
+        plain = "swarmctl stack deploy -c compose.yaml --data-from shop"
+        assert "serves pr-13_web:8000" in run_step({"run": f"{plain} pr-13"})
+        project["services"]["web"] = WEB | {"entrypoint": ["/usr/bin/python3", "-c", BROKEN]}
+        (folder / "compose.yaml").write_text(json.dumps(project))
+        printed = run_step({"run": f"{plain} pr-14 2>&1; echo exit $?"})
+        assert "pr-14_web:8000 answers 501" in printed
+        assert printed.split()[-2:] == ["exit", "1"]

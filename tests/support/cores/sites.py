@@ -39,12 +39,12 @@ class VisitedCluster(SmallCluster):
             self.reconciler.record_answers(visit.service_id, self._answer(visit))
 
     def _answer(self, visit: Visit) -> list[api.SiteAnswer]:
-        if not visit.node_ids:
+        if visit.request.urls and not visit.node_ids:
             return visit.answer_with_error()
         specs = (self.store.spec(t.service_id, t.revision) for t in self.running(visit.service_id))
         image = next((one.task.container.image for one in specs), "answers-502")
         status = self.forced_status or int(image.partition("answers-")[2] or 200)
-        return [api.SiteAnswer(url=url, status=status) for url in visit.request.urls]
+        return [api.SiteAnswer(url=url, status=status) for url in visit.urls]
 
     def row(self, name: str) -> api.Service:
         return self.store.service_by_name(name)

@@ -13,6 +13,7 @@ from swarm.manager.core.orchestrator.health.visits import plan_visit, routes_del
 from swarm.manager.core.store import StoreChange, StoreObject, View
 from swarm.manager.core.store.reverse_index import ReverseIndex
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import has_site
 from swarm.model.services.sites import (
     SILENCE_TOLERATED_NS,
     Visit,
@@ -53,7 +54,7 @@ class SiteChecker(Controller):
     def load_row(self, row: StoreObject, view: View, now: float) -> None:
         if isinstance(row, api.Service):
             spec = view.current_spec(row.id)
-            if spec.domains or row.HasField("site_failure"):
+            if has_site(spec) or row.HasField("site_failure"):
                 self._stacks.set_values(row.id, [project_of(spec) or row.id])
                 self._due.set_if_earlier(row.id, now + _AFTER_CHANGE_S)
 
@@ -112,7 +113,7 @@ class SiteChecker(Controller):
     def _begin_visit(self, ctx: PassContext, service_id: str) -> None:
         view = ctx.draft.base
         service = view.service(service_id)
-        if service is not None and service.domain_names:
+        if service is not None and has_site(view.current_spec(service_id)):
             # All sites are due together, so that those with one cause go down together.
             self._due.set(service_id, (ctx.now // _PERIOD_S + 1) * _PERIOD_S)
         else:
@@ -152,7 +153,7 @@ def _record_answered(service: api.Service, answers: Sequence[api.SiteAnswer]) ->
     known = service.answered_domain_names
     working = {domain_of(one.url) for one in answers if is_working(one.status)}
     if new := working.difference(known):
-        current = set(service.domain_names)
+        current = {*service.domain_names, *working}
         former = [name for name in known if name not in current][-_FORMER_DOMAINS_MAX:]
         known[:] = [*former, *(name for name in known if name in current), *sorted(new)]
 

@@ -62,7 +62,7 @@ class HealthCheck:
             url
             for visit in self.judgement.visits
             if (service := view.service(visit.service_id)) is not None
-            for url in visit.request.urls
+            for url in visit.urls
             if has_ever_answered(view, service, [url])
         }
         return api.CheckHealthResponse(

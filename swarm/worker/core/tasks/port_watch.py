@@ -6,6 +6,7 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.model.messages import copy_with
+from swarm.model.networks.domains import has_site
 from swarm.model.services.containers import is_container
 from swarm.model.services.modes import is_job
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
@@ -120,7 +121,7 @@ class PortWatch:
 def is_judged_by_ports(spec: api.ServiceSpec) -> bool:
     """Return True for a Compose service whose ports must show that it works, for lack of a site."""
     is_composed = COMPOSE_LABEL in spec.annotations.labels and not is_container(spec)
-    return is_composed and not (spec.domains or _skips_checks(spec))
+    return is_composed and not (has_site(spec) or _skips_checks(spec))
 
 
 def _skips_checks(spec: api.ServiceSpec) -> bool:

@@ -9,7 +9,7 @@ import math
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from swarm import api
-from swarm.model.networks.domains import find_awaited_pages
+from swarm.model.networks.domains import find_awaited_pages, has_site
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK
@@ -115,7 +115,7 @@ class PortWait:
         self.obstacle = ""
 
     def set_spec(self, spec: api.ServiceSpec) -> None:
-        self._has_domain = bool(spec.domains)
+        self._has_domain = has_site(spec)
         self._page_by_port = find_awaited_pages(spec)
         self._has_replicas = is_per_node(spec) or most_replicas(spec) > 1
         starts_first = api.UPDATE_ORDER_START_FIRST in (spec.update.order, spec.rollback.order)

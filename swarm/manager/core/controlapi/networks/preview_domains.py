@@ -2,7 +2,7 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterator
+from collections.abc import Iterable, Iterator
 
 from swarm import api
 from swarm.manager.core.allocator.protections import list_changed_names
@@ -10,7 +10,8 @@ from swarm.manager.core.errors import ErrorCode, InvalidRequest
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import Domains
 from swarm.manager.core.store.kinds import by_covering_wildcard, by_host, by_labelled_host
-from swarm.model.networks.domains import is_closed, wildcard_of
+from swarm.model.messages import copy_with
+from swarm.model.networks.domains import is_closed, location_of, wildcard_of
 from swarm.model.stacks.stacks import project_of
 
 
@@ -35,6 +36,19 @@ def is_available(view: View, preview: str, source: str, name: str) -> bool:
 def is_guarded(entry: api.Domain, protections: api.Domain) -> bool:
     """Return True if strangers get no page through the entry, or if it is declared open."""
     return bool(entry.redirect) or entry.open or is_closed(protections)
+
+
+def list_unserved(given: Iterable[api.Domain], kept: Iterable[api.Domain]) -> list[api.Domain]:
+    """Return an entry without protections for each page that no kept domain leads to."""
+    entry_by_page: dict[tuple[int, str], api.Domain] = {}
+    reached = {(one.port, one.path) for one in kept}
+    for one in {location_of(entry): entry for entry in given}.values():
+        if one.port and (page := (one.port, one.path)) not in reached:
+            bare = copy_with(one, open=False)
+            for protection in ("passwords", "allow", "middlewares"):
+                bare.ClearField(protection)
+            entry_by_page.setdefault(page, bare)
+    return list(entry_by_page.values())
 
 
 def check_changes(after: Domains) -> None:

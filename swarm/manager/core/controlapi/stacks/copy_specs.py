@@ -92,6 +92,7 @@ class CopySpecs:
     def _close_entrances(self, spec: api.ServiceSpec) -> None:
         spec.endpoint.ClearField("ports")
         spec.ClearField("domains")
+        spec.ClearField("unserved_domains")
         spec.ClearField("data_from")
 
     def _rename(self, name: str) -> str:

@@ -2,15 +2,15 @@
 
 from __future__ import annotations
 
-from collections.abc import Iterable
+from collections.abc import Iterable, Mapping
 
 from swarm import api
 from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import find_protections
-from swarm.model.networks.domains import find_site_pages, is_closed, list_sites
+from swarm.model.networks.domains import find_site_pages, find_unserved_pages, is_closed, list_sites
 from swarm.model.services.modes import is_job, is_scaled_to_zero
-from swarm.model.services.sites import TaskVisit, Visit, domain_of
+from swarm.model.services.sites import Page, TaskVisit, Visit, domain_of
 from swarm.model.stacks.stacks import stack_of
 from swarm.model.time.durations import NS_PER_SECOND
 
@@ -24,28 +24,39 @@ _NODES_MAX = 2
 def plan_visit(view: View, service: api.Service) -> Visit | None:
     """Return None if the service has no site, or if it is stopped on purpose."""
     spec = view.current_spec(service.id)
-    is_off = is_scaled_to_zero(spec) or is_job(spec) or service.run_skipped
-    if is_off or not (urls := list_sites(spec)):
+    if is_scaled_to_zero(spec) or is_job(spec) or service.run_skipped:
         return None
-    request = api.VisitRequest(urls=urls)
+    request = api.VisitRequest(urls=list_sites(spec))
+    direct = _plan_task_visits(view, service, find_unserved_pages(spec))
+    if not request.urls:
+        return Visit(service.id, request, (), "", direct) if direct else None
     if (found := _find_proxy(view, _HTTPS_PORT)) is None:
-        return Visit(service.id, request, (), f"no service publishes port {_HTTPS_PORT}")
+        return Visit(service.id, request, (), f"no service publishes port {_HTTPS_PORT}", direct)
     proxy, port = found
     request.address = port.host_ip or "127.0.0.1"
     tasks = (task for task in view.running_tasks(proxy.id) if not is_on_down_node(view, task))
     node_ids = sorted({task.node_id for task in tasks})[:_NODES_MAX]
     error = f"the nodes of {proxy.name} are silent" if node_ids else f"{proxy.name} isn't running"
-    return Visit(service.id, request, node_ids, error, _plan_task_visits(view, service))
+    direct |= _plan_task_visits(view, service, _find_closed_pages(view, spec))
+    return Visit(service.id, request, node_ids, error, direct)
 
 
-def _plan_task_visits(view: View, service: api.Service) -> dict[str, TaskVisit]:
-    """Map the URL of each site with passwords or allowed addresses to a request to one task."""
-    visits: dict[str, TaskVisit] = {}
-    for url, (port, page) in find_site_pages(view.current_spec(service.id)).items():
+def _find_closed_pages(view: View, spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
+    """Select the sites with passwords or allowed addresses."""
+    closed: dict[str, tuple[int, Page]] = {}
+    for url, (port, page) in find_site_pages(spec).items():
         protections = find_protections(view, page.host)
         # A program may need the headers or the path that a middleware gives it.
-        if not is_closed(protections) or protections.middlewares:
-            continue
+        if is_closed(protections) and not protections.middlewares:
+            closed[url] = port, page
+    return closed
+
+
+def _plan_task_visits(
+    view: View, service: api.Service, pages: Mapping[str, tuple[int, Page]]
+) -> dict[str, TaskVisit]:
+    visits: dict[str, TaskVisit] = {}
+    for url, (port, page) in pages.items():
         if task := _find_newest_server(view, service, port):
             request = api.VisitTaskRequest(
                 task_id=task.id, port=port, host=page.host, path=page.path

@@ -13,7 +13,7 @@ from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.controlapi.stacks import previews, stack, stack_copies, stack_rollback
 from swarm.manager.core.errors import FailedPrecondition, InvalidRequest, Refused
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import location_of
+from swarm.model.networks.domains import location_of, parse_domain
 from swarm.model.stacks.stacks import STACK_LABEL
 from swarm.model.volumes import volume_for_path
 from tests.support.cores.stacks_with_users import (
@@ -314,6 +314,27 @@ def test_preview_keeps_only_its_own_guarded_domains(cluster, entries, protection
     )
     notes = cluster.preview(site_of("pr-1_web", entries, **protections))
     assert (cluster.locations(), note in notes, bool(notes)) == (kept, True, bool(note))
+
+
+@pytest.mark.parametrize(
+    ("entries", "unserved"),
+    [
+        ("shop.test:80 www.shop.test=shop.test b.shop.test:80", ["shop.test:80"]),
+        ("shop.test:80 shop.test/api:81", ["shop.test:80", "shop.test/api:81"]),
+        ("pr.test:80 shop.test:80 b.shop.test:81", ["b.shop.test:81"]),
+    ],
+)
+def test_preview_remembers_the_pages_that_it_doesnt_serve(cluster, entries, unserved):
+    cluster.deploy(ROOT, "shop", site_of("shop_web", "shop.test:80 b.shop.test:80"))
+    cluster.preview(site_of("pr-1_web", entries, **LOCKED))
+    stored = cluster.spec()
+    assert list(stored.unserved_domains) == list(map(parse_domain, unserved))
+    cluster.send(api.DeployStackRequest(name="pr-1", services=[stored]))
+    assert cluster.spec() == stored
+    forged = copy_with(stored)
+    forged.unserved_domains.add(name="a\r\nb", port=80)
+    with pytest.raises(InvalidRequest, match="is no domain"):
+        cluster.update(forged)
 
 
 def test_preview_gets_no_new_domain_without_its_source(cluster):
