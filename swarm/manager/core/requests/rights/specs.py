@@ -303,7 +303,7 @@ class _Fields(NamedTuple):
 FIELDS: Mapping[type[Message], _Fields] = {
     api.ServiceSpec: _Fields(
         "replicated global_service replicated_job global_job update rollback endpoint depends_on "
-        "aliases remove_after_ns unstarted explicit_defaults confined isolated",
+        "aliases remove_after_ns unstarted explicit_defaults confined isolated unserved_domains",
         "annotations task domains data_from",
         _check_service,
     ),
