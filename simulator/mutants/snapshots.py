@@ -10,7 +10,8 @@ from simulator.patching import Real, mutant, stub
 from simulator.world.snapshots import SnapshotKeeper
 from simulator.world.volumes import Volume
 from swarm import api
-from swarm.manager.core.controlapi.data import clones, restores
+from swarm.manager.core.controlapi.data import clones
+from swarm.manager.core.controlapi.stacks.data_rollbacks import plan_restores
 from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.leader import data_rollbacks
 from swarm.manager.core.orchestrator.context import PassContext
@@ -54,9 +55,14 @@ def data_returns_before_code(real: Real, ctx: PassContext, transfer: api.Transfe
         real(ctx, transfer)
 
 
-@mutant(restores.find_backup)
-def rollback_takes_newest_snapshot(real: Real, found: Sequence[api.VolumeBackup], *_: Any) -> Any:
-    return found[-1]
+@mutant(plan_restores)
+def rollback_takes_newest_snapshot(
+    real: Real, view: View, request: Any, found: Sequence[api.VolumeBackup], ids: Any
+) -> Any:
+    planned, warnings = real(view, request, found, ids)
+    for row in planned:
+        row.backup.id = [one.id for one in found if one.dataset_id == row.dataset_id][-1]
+    return planned, warnings
 
 
 @mutant(steps.steps_of)

@@ -38,7 +38,11 @@ def test_failed_seed_is_listed_with_a_replay_command() -> None:
 
 def test_hunt_reports_failed_seed_and_unreached_branches() -> None:
     setup_by_seed = {seed: choose_setup(Setup("double-slot"), seed) for seed in range(1, 30, 2)}
-    seed = next(seed for seed, setup in setup_by_seed.items() if setup.run_seed(seed).failed)
+    seed = next(
+        seed
+        for seed, setup in setup_by_seed.items()
+        if "force_new_cluster" not in (setup.faults or ()) and setup.run_seed(seed).failed
+    )
     arguments = ("--mutant", "double-slot", "--seeds", "1", "--first", str(seed))
     failed = run_simulator("--hunt", "8", *arguments)
     assert failed.returncode == 1, failed.stderr
