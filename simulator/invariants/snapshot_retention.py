@@ -66,7 +66,7 @@ class RetentionInvariants:
         for kept in (one for one in stored if one.record.id in ids):
             key, detail = kept.record.dataset_id, f"{node_id} deletes {short_id(kept.record.id)}"
             own = [one for one in stored if one.record.dataset_id == key]
-            if (node_id, key) in self._released or kept.record.id in self._late_ids:
+            if self._is_released(node_id, key) or kept.record.id in self._late_ids:
                 continue
             if deletion.frees_space and node_id in self.filled_names:
                 left = [one for one in own if one.record.id not in ids]
@@ -74,6 +74,13 @@ class RetentionInvariants:
                     raise Violation(GIVE_WAY, detail)
             elif deletion.frees_space or not self._has_expired(node_id, kept, own):
                 raise Violation(STAY, detail)
+
+    def _is_released(self, node_id: str, dataset_id: str) -> bool:
+        # A machine that joins again has a new id, but the disk of its former node.
+        machine_of = self._cluster.machine_of
+        disk = machine_of(node_id).containers.store
+        released = (key for key, of_dataset in self._released if of_dataset == dataset_id)
+        return any(machine_of(key).containers.store is disk for key in released)
 
     def _goes_too_early(
         self, node_id: str, kept: KeptSnapshot, left: Sequence[KeptSnapshot]

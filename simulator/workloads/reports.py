@@ -3,6 +3,7 @@
 from __future__ import annotations
 
 from contextlib import suppress
+from itertools import dropwhile
 
 from simulator.invariants.data import check_request
 from simulator.invariants.transfers import SHOWN
@@ -56,8 +57,12 @@ def _plan_harmful_updates(store: Store, service: api.Service) -> None:
 
 
 def _check_coverage(cluster: Cluster, dataset: api.Dataset, shown: api.Coverage) -> None:
-    listed = (one.backup.id for one in cluster.repositories.list_all())
-    there = [key for key in listed if key == dataset.backup.last.id]
+    # A newer backup may have replaced the recorded one, and then failed to report back.
+    repositories, last = cluster.repositories, dataset.backup.last
+    since = dropwhile(lambda one: one.backup.id != last.id, repositories.history)
+    fitting = {one.backup.id for one in since if one.backup.series == last.series}
+    listed = (one.backup.id for one in repositories.list_all())
+    there = [] if fitting.isdisjoint(listed) else [last.id]
     if there != list(filter(None, [shown.last.id])):
         detail = f"{dataset.owner.name} shows {shown.last.id!r}, and its target has {there}"
         raise Violation(SHOWN, detail)
