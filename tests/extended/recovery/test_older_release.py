@@ -32,7 +32,8 @@ def unpack_old_release(folder: Path) -> None:
     """Put the release's files into the folder, with their Python packages in .venv."""
     archive = subprocess.check_output(["git", "archive", RELEASE_0_3_0], cwd=ROOT)
     subprocess.run(["tar", "-x", "-C", folder], input=archive, check=True)
-    subprocess.run([sys.executable, folder / "deploy/environment.py"], check=True)
+    # That release needs `os.pidfd_open`, which the standalone builds of Python lack.
+    subprocess.run(["/usr/bin/python3", folder / "deploy/environment.py"], check=True)
 
 
 def create_cluster(n1: Machine, n2: Machine, checkout: Path, venv: Path | str) -> None:
