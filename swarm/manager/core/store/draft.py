@@ -24,7 +24,7 @@ from swarm.manager.core.store.kinds import (
     noun_of,
     table_of,
 )
-from swarm.manager.core.store.objects import unwrap
+from swarm.manager.core.store.objects import revision_id, unwrap
 from swarm.manager.core.store.retention import needs_pruning
 from swarm.manager.core.store.task_index import is_unassigned
 from swarm.manager.core.store.view import View
@@ -154,6 +154,8 @@ class Draft(View):
                     self._indexed.setdefault((kind.row_type, index, group), {})[key] = entry
         if table == api.TABLE_TASK:
             self._move_task(key, old, new)
+            if new is not None:
+                self._commit_with_revision(new)
             self.addresses.move_holder(old, new)
         elif table == api.TABLE_SERVICE:
             self._touched_services[key] = None
@@ -162,6 +164,12 @@ class Draft(View):
             row = new or old
             self._revisions_of.setdefault(row.service_id, {})[row.revision] = new is not None
             self._touched_services[row.service_id] = None
+
+    def _commit_with_revision(self, task: api.Task) -> None:
+        """Keep a task from being stored if the transaction that creates its revision fails."""
+        row = api.TABLE_SERVICE_REVISION, revision_id(task.service_id, task.revision)
+        if row in self._originals and self._originals[row] is None:
+            self._groups.join_rows(row, (api.TABLE_TASK, task.id))
 
     def _move_task(self, key: str, old: api.Task | None, new: api.Task | None) -> None:
         for task, sign in ((old, -1), (new, +1)):

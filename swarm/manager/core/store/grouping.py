@@ -36,6 +36,10 @@ class Groups:
         elif group is not None:
             self._merge_groups(present, group)
 
+    def join_rows(self, one: RowKey, other: RowKey) -> None:
+        """Merge the groups of two changed rows."""
+        self._merge_groups(self._group_by_row[one], self._group_by_row[other])
+
     def forget_row(self, row: RowKey) -> None:
         """Remove a row whose change was reverted."""
         del self._group_by_row[row]

@@ -227,6 +227,22 @@ def test_groups_that_change_the_same_object_become_one() -> None:
     assert len(transaction.changes) == 4
 
 
+def test_task_isnt_stored_without_the_revision_that_another_group_creates() -> None:
+    store = store_with(task("t1", slot=1))
+    draft = Draft(store)
+    with draft.group("slot that rolls back"):
+        draft.replace(task("t1", slot=1, node_id="n1"))
+        draft.create(api.ServiceRevision(id="s.2", service_id="s", revision=2))
+    for key, revision in (("t2", 2), ("t3", 1)):
+        with draft.group(key):
+            draft.create(api.Task(id=key, service_id="s", slot=int(key[1]), revision=revision))
+    meanwhile = Draft(store)
+    meanwhile.replace(task("t1", slot=1, node_id="n2"))
+    commit(store, *meanwhile.transactions())
+    assert commit(store, *draft.transactions()) == [api.RESULT_VERSION, api.RESULT_OK]
+    assert sorted(one.id for one in store.tasks()) == ["t1", "t3"]
+
+
 def test_change_to_a_precondition_of_others_comes_last() -> None:
     store = store_with(api.Service(id="s", name="web", revision=1, task_revision=1))
     stored = store.service("s")
