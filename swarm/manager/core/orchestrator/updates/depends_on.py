@@ -66,7 +66,8 @@ def is_migration(view: View, service: api.Service) -> bool:
 
 def runs_to_completion(view: View, service: api.Service) -> bool:
     """Return True for a job or a migration, whose tasks are meant to end."""
-    return is_job(view.current_spec(service.id)) or is_migration(view, service)
+    spec = view.spec(service.id, service.revision)
+    return spec is not None and (is_job(spec) or is_migration(view, service))
 
 
 def is_held_by_failure(view: View, service: api.Service) -> bool:
