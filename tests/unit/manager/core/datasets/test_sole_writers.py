@@ -7,6 +7,7 @@ from swarm.manager.core.alerts.problems import problems_of_service
 from swarm.manager.core.planning.drill import Drill
 from swarm.manager.core.planning.explanation import explain
 from swarm.manager.core.store import Store
+from swarm.model.messages import copy_with
 from tests.support.cores.small_cluster import SmallCluster
 
 NFS = {"type": api.MOUNT_TYPE_VOLUME, "source": "files", "volume_options": {"type": "nfs"}}
@@ -189,6 +190,41 @@ def test_new_service_waits_only_for_the_same_files(old, new, waits):
     create_again(cluster, new)
     cluster.pass_time(10)
     assert bool(cluster.running("new")) != waits
+
+
+@pytest.mark.parametrize(("name", "waits"), [("db", True), ("renamed", False)])
+def test_files_that_are_named_after_the_service_go_with_its_name(name, waits):
+    mount = NFS | {"source": "{{.Service.Name}}"}
+    cluster, _ = start(mount)
+    cluster.say_goodbye("a")
+    create_again(cluster, mount, name)
+    cluster.pass_time(10)
+    assert bool(cluster.running("new")) != waits
+
+
+@pytest.mark.parametrize(("source", "waits"), [("files", False), ("other", True)])
+def test_removed_writer_holds_up_only_a_replica_that_is_new_to_its_files(source, waits):
+    cluster, _ = start()
+    spec = SmallCluster.spec(placement={"constraints": ["node.hostname==b"]})
+    mount = spec.task.container.mounts.add(target="/d", **NFS | {"source": source})
+    cluster.create_service("new", spec)
+    cluster.obey()
+    cluster.say_goodbye("a")
+    cluster.remove_service("db")
+    mount.source, spec.task.force_update = "files", 1
+    cluster.update_service("new", spec)
+    cluster.pass_time(10)
+    assert any(task.revision == 2 for task in cluster.running("new")) != waits
+
+
+def test_label_that_the_problem_names_ends_the_wait():
+    cluster, _ = start()
+    cluster.say_goodbye("a")
+    assert not runs_on_b(cluster)
+    spec = copy_with(cluster.store.current_spec("db"))
+    spec.annotations.labels["swarm.volumes.multi-writer"] = "true"
+    cluster.update_service("db", spec)
+    assert runs_on_b(cluster)
 
 
 @pytest.mark.parametrize("is_scaled", [False, True])
