@@ -1,14 +1,17 @@
 """Which tasks get extra health checks, and how a task with a domain waits for its port."""
 
+from types import SimpleNamespace
+
 import pytest
 
 from swarm import api
 from swarm.model.messages import copy_with
 from swarm.model.services.sites import Page
 from swarm.model.stacks.stacks import COMPOSE_LABEL
-from swarm.worker.core import effects
-from swarm.worker.core.tasks.readiness import gets_extra_checks
-from swarm.worker.runtime.driver import HealthStatus
+from swarm.worker.core import effects, events
+from swarm.worker.core.tasks.port_watch import PortWatch
+from swarm.worker.core.tasks.readiness import PortWait, gets_extra_checks
+from swarm.worker.runtime.driver import HealthStatus, Started
 
 DATA = "/var/lib/postgresql/data"
 VOLUME = api.Mount(type=api.MOUNT_TYPE_VOLUME, source="data", target=DATA)
@@ -486,3 +489,20 @@ def test_update_that_listens_nowhere_runs_in_the_end(node, health, wait_s):
     node.pass_time(wait_s + 5)
     assert node.status("t1").state == api.TASK_STATE_RUNNING
     assert not node.status("t1").served_ports
+
+
+def test_previews_task_waits_for_the_port_of_productions_domain():
+    spec = api.ServiceSpec(unserved_domains=[api.Domain(name="shop.test", port=8000)])
+    wait, networks = PortWait(api.Task(), spec), [SimpleNamespace()]
+    assert (wait.ports, wait.is_over(networks, is_healthy=True)) == ((8000,), False)
+
+
+def test_report_of_a_closed_port_ends_when_the_port_is_no_longer_published():
+    task = api.Task(id="t", status={"closed_ports": {"targets": [80]}})
+    watch, started = PortWatch(api.ServiceSpec()), Started("c1", 1, 0)
+    networks = [SimpleNamespace(address="10.0.0.2/24")]
+    assert not watch.begin_check(task, started, networks, 0.0)
+    watch.end_pause(100.0)
+    assert watch.begin_check(task, started, networks, 100.0)
+    status = watch.record_check(events.PortsChecked("t", [], [], {}), task, 100.0)
+    assert not status.HasField("closed_ports")
