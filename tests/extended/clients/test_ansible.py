@@ -17,14 +17,14 @@ pytestmark = pytest.mark.timeout(1200)
 
 PLAYBOOKS = Path(__file__).parent / "playbooks"
 COLLECTIONS = Package(
-    "ansible", "12.3.0", "cd156f82fa87f7a899212b0efa9f7ca3a24d609212de9f78428a572eb01e5414"
+    "ansible", "15.1.0", "41746068bc0a87f9d574af37a2ad0666731e173ba6c92757643979db59c0f4d9"
 )
 # Our own environment has the other packages that Ansible needs.
 WHEELS = [
     Package(
         "ansible-core",
-        "2.19.15",
-        "076385c72c2a9f721b9f293e9c3cfac8106d7e130d17aadce6952634db50ffff",
+        "2.22.1",
+        "12faa3d9d61e4334bc8b38be6bb896196feafd240778c119f31e901329a79b59",
     ),
     Package(
         "jsondiff", "2.2.1", "b1f0f7e2421881848b1d556d541ac01a91680cfcc14f51a9b62cdf4da0e56722"
