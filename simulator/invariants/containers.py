@@ -36,6 +36,8 @@ class ContainerInvariants:
         detail = f"task {short_id(task_id)} of {task.service_name} on {disk.name}"
         if task.desired_state < api.TASK_STATE_RUNNING or task.node_id != disk.name:
             raise Violation("a container starts only when its task is due", detail)
+        if task.status.never_started:
+            raise Violation("a task that is reported as never started doesn't start", detail)
         spec = self._mirror.spec_of(task)
         wanted = spec.task.container
         if not (

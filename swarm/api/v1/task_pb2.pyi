@@ -269,7 +269,9 @@ class TaskStatus(_message.Message):
     """The error if the task failed, such as "task: non-zero exit (1)"."""
     cause: Global___TaskCause.ValueType
     never_started: _builtins.bool
-    """True if the task has ended before the agent tried to start it, so it has written nothing."""
+    """True if the task has ended before the agent tried to start it, so it has written nothing.
+    It is false if the agent couldn't save this end.
+    """
     node_at_fault: _builtins.bool
     """True if the task couldn't start because of its node, for example because the disk is full."""
     started_without_port: _builtins.bool

@@ -17,6 +17,7 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.model.cluster.scale import Scale
 from swarm.model.failover import LEASE_RELEASE_S
+from swarm.model.messages import copy_with
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events
@@ -110,6 +111,8 @@ class AgentCore:
         self._tasks: dict[str, TaskStateMachine] = {}
         # The dict serves as an ordered set, so the order of effects doesn't depend on hashing.
         self._assigned: dict[str, None] = {}
+        # The statuses of these tasks wait for a save.
+        self._unreported: list[str] = []
         self._revisions: dict[str, api.ServiceRevision] = {}
         # Containers found at startup that haven't been matched to a task yet, keyed by task ID.
         self._found: dict[str, Found] | None = None
@@ -253,8 +256,10 @@ class AgentCore:
                 self._retries.note_success("save")
                 for task_id in self._journal.finish_save():
                     self._step_task(task_id, task_messages.TaskSaved(), now, now_ns)
+                self._report_waiting()
             case events.SaveFailed(error=error):
                 self._save_failed(error, now)
+                self._report_waiting()
             case events.RuntimeListed(found=found):
                 self._on_listed(found, now, now_ns)
             case events.RuntimeListFailed(error=error):
@@ -548,7 +553,7 @@ class AgentCore:
             self._session.forget_status(task.id)
         elif complete and task.status.state <= machine.status.state:
             # Resend the status, because a manager restored from a backup may have lost it.
-            self._session.put_status(task.id, machine.status)
+            self._report_status(task.id)
         self._step_task(task.id, task_messages.Assigned(task), now, now_ns)
 
     def _withdraw_task(self, task_id: str, now: float, now_ns: int) -> None:
@@ -644,8 +649,7 @@ class AgentCore:
                 if wait:
                     self._journal.add_waiter(machine.id)
             case task_messages.ReportStatus():
-                if machine.id in self._assigned:
-                    self._session.put_status(machine.id, machine.status)
+                self._report_status(machine.id)
             case task_messages.DrainTask(timeout_s):
                 self._network.drain_task(machine.task, timeout_s)
             case task_messages.ForgetTask():
@@ -660,6 +664,27 @@ class AgentCore:
                 self._out.append(effects.WatchHealth(task_id, extra_checks))
             case _:
                 self._out.append(output)
+
+    def _report_status(self, task_id: str) -> None:
+        """Send a task's status, but say that it has never started only once that is saved.
+
+        Managers then run it elsewhere, with new volumes. An agent that had forgotten its end could
+        get the task again from an outdated manager, and start it.
+        """
+        if task_id not in self._assigned:
+            return
+        status = self._tasks[task_id].status
+        if not status.never_started or self._journal.is_saved(TASK, task_id):
+            self._session.put_status(task_id, status)
+        elif self._retries.is_failing("save"):
+            self._session.put_status(task_id, copy_with(status, never_started=False))
+        else:
+            self._unreported.append(task_id)
+
+    def _report_waiting(self) -> None:
+        task_ids, self._unreported = self._unreported, []
+        for task_id in task_ids:
+            self._report_status(task_id)
 
     def _forget_task(self, task_id: str) -> None:
         del self._tasks[task_id]

@@ -42,6 +42,21 @@ def test_unwritable_database_blocks_only_starts(world):
     assert world.status("t2").state == api.TASK_STATE_RUNNING
 
 
+@pytest.mark.parametrize("answer", [events.Saved(), events.SaveFailed("disk full")])
+def test_task_counts_as_never_started_only_once_its_end_is_saved(world, answer):
+    world.assign("t1", desired=api.TASK_STATE_READY)
+    world.pass_time(1)
+    world.held = {effects.Save}
+    world.want("t1", api.TASK_STATE_SHUTDOWN)
+    world.pass_time(1)
+    assert world.status("t1").state == api.TASK_STATE_READY
+    world.answer(effects.Save, answer)
+    world.pass_time(0.5)
+    status = world.status("t1")
+    assert status.state == api.TASK_STATE_SHUTDOWN
+    assert status.never_started == isinstance(answer, events.Saved)
+
+
 def test_a_restarted_agent_finds_its_tasks_again(world):
     spec = api.ServiceSpec(endpoint=api.EndpointSpec(ports=[api.PortConfig(target_port=80)]))
     world.assign("t1", spec)
