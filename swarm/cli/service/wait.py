@@ -25,7 +25,7 @@ from swarm.client.operations.waiting.deployment_monitor import (
 )
 from swarm.client.operations.waiting.health import wait_until_working
 from swarm.client.operations.waiting.progress import Convergence, ServiceProgress
-from swarm.model.networks.domains import find_unserved_pages, list_sites
+from swarm.model.networks.domain_requests import find_unserved_pages, list_sites
 from swarm.model.networks.proxy import CERTIFICATE_SERVICE
 from swarm.model.services.modes import is_scaled_to_zero
 from swarm.model.services.updates import has_canary, is_rolling_back

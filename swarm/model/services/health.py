@@ -18,6 +18,7 @@ from itertools import takewhile
 from typing import NamedTuple
 
 from swarm import api
+from swarm.model.networks.domains import has_site
 from swarm.model.networks.ports import is_server
 from swarm.model.services import restart
 from swarm.model.services.containers import is_container
@@ -225,7 +226,7 @@ def is_unreachable(spec: api.ServiceSpec, closed: api.ClosedPorts) -> bool:
     The node checks neither UDP ports nor ranges, so those may be open.
     """
     ports = spec.endpoint.ports
-    if not (ports and closed.are_all) or spec.domains or is_container(spec):
+    if not (ports and closed.are_all) or has_site(spec) or is_container(spec):
         return False
     return all(p.protocol == api.PROTOCOL_TCP and p.target_port in closed.targets for p in ports)
 

@@ -95,6 +95,15 @@ async def test_previews_task_gets_the_request_for_productions_domain(status):
         assert await perform(visit) == api.SiteAnswer(url=f"web:{port}/", status=status)
 
 
+def test_preview_gets_no_request_that_lacks_productions_middleware():
+    cluster = SiteCluster()
+    production = site("production")
+    production.domains[0].middlewares.append("sso")
+    cluster.deploy(production)
+    cluster.deploy(unserved_site())
+    assert plan_visit(cluster.store, cluster.row("web")) is None
+
+
 def unserved_site(image: str = "v1", **keys: Any) -> api.ServiceSpec:
     web = site("web", image, **keys)
     web.unserved_domains.append(web.domains.pop())

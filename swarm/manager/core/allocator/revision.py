@@ -12,7 +12,8 @@ from swarm.manager.core.store.domains import list_joined_names
 from swarm.manager.core.store.kinds import image_id_of
 from swarm.manager.core.store.retention import prunable_revisions
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import find_awaited_pages, list_awaited_ports, needs_ingress
+from swarm.model.networks.domain_requests import find_awaited_pages, list_awaited_ports
+from swarm.model.networks.domains import needs_ingress
 from swarm.model.networks.networks import ingress_ports, predefined_network_of
 from swarm.model.networks.ports import address_of
 from swarm.model.services.autoscaling import policy_of

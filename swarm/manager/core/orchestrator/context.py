@@ -23,7 +23,7 @@ from swarm.manager.core.scheduler.overcommit import excess_tasks
 from swarm.manager.core.scheduler.scheduler import Scheduler, outgoing_before
 from swarm.manager.core.store import Draft, Ids
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import list_sites
+from swarm.model.networks.domain_requests import list_sites
 from swarm.model.services.containers import last_started
 from swarm.model.services.modes import is_job
 from swarm.model.services.restart import FailureStreak, backoff_ns

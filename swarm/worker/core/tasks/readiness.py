@@ -9,7 +9,8 @@ import math
 from collections.abc import Container, Iterable, Mapping, Sequence
 
 from swarm import api
-from swarm.model.networks.domains import find_awaited_pages, has_site
+from swarm.model.networks.domain_requests import find_awaited_pages
+from swarm.model.networks.domains import has_site
 from swarm.model.services.autoscaling import most_replicas
 from swarm.model.services.modes import is_per_node
 from swarm.model.services.settings import NO_SITE_CHECK, SITE_CHECK

@@ -10,7 +10,7 @@ from swarm.client.operations.stacks.stacks import list_awaited_domains, locate_e
 from swarm.compose.export import export_stack
 from swarm.compose.stack import stack_of
 from swarm.gateways.certificates import domains as certificates
-from swarm.model.networks import domains
+from swarm.model.networks import domain_requests, domains
 
 PASSWORD = "hunter2"
 ALL_KEYS = (
@@ -82,8 +82,8 @@ def test_name_has_an_entry_for_each_path(files):
 def test_checks_of_a_path_reach_its_service(files, keys, check, page, visited):
     labels = f"deploy: {{labels: [swarm.site.check={check}]}}"
     spec = files.spec(web(f"{{name: 'a.org/api:80', {keys}}}", labels))
-    assert domains.find_awaited_pages(spec)[80].path == page
-    assert domains.list_sites(spec) == [f"https://a.org{visited}"]
+    assert domain_requests.find_awaited_pages(spec)[80].path == page
+    assert domain_requests.list_sites(spec) == [f"https://a.org{visited}"]
 
 
 def test_override_can_turn_a_switch_off(files):

@@ -10,11 +10,11 @@ from swarm.manager.core.store.domains import find_domain_address, find_protectio
 from swarm.manager.core.store.kinds import by_labelled_host, by_unnamed_host
 from swarm.model.cluster.features import is_upgrading
 from swarm.model.networks import proxy, routers
+from swarm.model.networks.domain_requests import list_awaited_ports
 from swarm.model.networks.domains import (
     has_protections,
     is_closed,
     is_domain,
-    list_awaited_ports,
     list_lost_protections,
     location_of,
     wildcard_of,

@@ -8,7 +8,8 @@ from swarm import api
 from swarm.manager.core.orchestrator.health.health_criteria import is_on_down_node
 from swarm.manager.core.store import View
 from swarm.manager.core.store.domains import find_protections
-from swarm.model.networks.domains import find_site_pages, find_unserved_pages, is_closed, list_sites
+from swarm.model.networks.domain_requests import find_site_pages, find_unserved_pages, list_sites
+from swarm.model.networks.domains import is_closed
 from swarm.model.services.modes import is_job, is_scaled_to_zero
 from swarm.model.services.sites import Page, TaskVisit, Visit, domain_of
 from swarm.model.stacks.stacks import stack_of
@@ -22,7 +23,7 @@ _NODES_MAX = 2
 
 
 def plan_visit(view: View, service: api.Service) -> Visit | None:
-    """Return None if the service has no site, or if it is stopped on purpose."""
+    """Return None if the service is stopped on purpose, or if no request can be sent."""
     spec = view.current_spec(service.id)
     if is_scaled_to_zero(spec) or is_job(spec) or service.run_skipped:
         return None
@@ -43,13 +44,11 @@ def plan_visit(view: View, service: api.Service) -> Visit | None:
 
 def _find_closed_pages(view: View, spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
     """Select the sites with passwords or allowed addresses."""
-    closed: dict[str, tuple[int, Page]] = {}
-    for url, (port, page) in find_site_pages(spec).items():
-        protections = find_protections(view, page.host)
-        # A program may need the headers or the path that a middleware gives it.
-        if is_closed(protections) and not protections.middlewares:
-            closed[url] = port, page
-    return closed
+    return {
+        url: (port, page)
+        for url, (port, page) in find_site_pages(spec).items()
+        if is_closed(find_protections(view, page.host))
+    }
 
 
 def _plan_task_visits(
@@ -57,6 +56,9 @@ def _plan_task_visits(
 ) -> dict[str, TaskVisit]:
     visits: dict[str, TaskVisit] = {}
     for url, (port, page) in pages.items():
+        # A program may need the headers or the path that a middleware gives it.
+        if find_protections(view, page.host).middlewares:
+            continue
         if task := _find_newest_server(view, service, port):
             request = api.VisitTaskRequest(
                 task_id=task.id, port=port, host=page.host, path=page.path

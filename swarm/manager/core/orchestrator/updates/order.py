@@ -10,6 +10,7 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.store import View
+from swarm.model.networks.domains import has_site
 from swarm.model.networks.networks import HOST, fixed_addresses_of, predefined_network_of
 from swarm.model.services.settings import MULTI_WRITER
 from swarm.model.services.tasks import slot_key
@@ -50,7 +51,7 @@ def must_be_ready(view: View, task: api.Task) -> bool:
     A service that has neither a Compose file nor a domain starts as in Swarm.
     """
     spec = view.current_spec(task.service_id)
-    if not (COMPOSE_LABEL in spec.annotations.labels or spec.domains):
+    if not (COMPOSE_LABEL in spec.annotations.labels or has_site(spec)):
         return False
     of_slot = view.tasks_of_slot(*slot_key(task))
     rolls_back = task.by_update and spec.update.failure_action == api.UPDATE_FAILURE_ACTION_ROLLBACK

@@ -6,7 +6,7 @@ from swarm import api
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import list_awaited_ports, list_sites
+from swarm.model.networks.domain_requests import list_awaited_ports, list_sites
 from swarm.model.networks.routers import list_routers
 from tests.support.cores.protected_sites import LOGIN, ProtectedSites, routed, with_port
 from tests.support.cores.stacks_with_users import site_of

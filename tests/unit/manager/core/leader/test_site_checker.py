@@ -10,7 +10,7 @@ from swarm.manager.core.controlapi.stacks import releases
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.cluster.problems import drop_effects
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import list_sites
+from swarm.model.networks.domain_requests import list_sites
 from tests.support.cores.releases import FAILED, SUCCEEDED, job, reason, spec, with_migration
 from tests.support.cores.routed_cluster import report_path
 from tests.support.cores.sites import SiteCluster, site

@@ -352,6 +352,7 @@ def test_source_takes_a_domain_from_its_preview(cluster):
     only_shop = cluster.add_user("prod", stacks=["shop"], domains=["*.a.test"])
     cluster.deploy(only_shop, "shop", site_of("shop_web", "new.a.test:80"))
     assert (cluster.locations(), cluster.locations("shop_web")) == ([], ["new.a.test"])
+    assert list(cluster.spec().unserved_domains) == [parse_domain("new.a.test:80")]
     cluster.preview(checkout)
     assert cluster.locations() == []
 

@@ -7,7 +7,7 @@ from swarm.manager.core.controlapi.networks.served_domains import list_served
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.messages import copy_with
-from swarm.model.networks.domains import list_awaited_ports
+from swarm.model.networks.domain_requests import list_awaited_ports
 from swarm.model.services.modes import with_replicas
 from tests.support.cores.releases import CanaryCluster, spec, web, with_migration
 from tests.support.cores.routed_cluster import allow_domains, create_network
