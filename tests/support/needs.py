@@ -142,8 +142,8 @@ NEEDS = {
     "caddy": Need(conda="caddy=2.11.2"),
     "docker-compose": Need(conda="docker-compose=5.5.1"),
     "traefik": Need(conda="traefik=3.7.1"),
-    # Debian lacks SeaweedFS, which stands in for S3.
-    "weed": Need(conda="seaweedfs=4.18"),
+    # Debian lacks SeaweedFS, which stands in for S3. An idle 4.18 keeps one core busy.
+    "weed": Need(conda="seaweedfs=4.09"),
 }
 
 # The needs of a node that runs containers with each runtime, including their networks.
