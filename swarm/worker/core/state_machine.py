@@ -17,7 +17,6 @@ from dataclasses import dataclass, field
 from swarm import api
 from swarm.model.cluster.scale import Scale
 from swarm.model.failover import LEASE_RELEASE_S
-from swarm.model.messages import copy_with
 from swarm.model.nodes.conditions import SHUT_DOWN
 from swarm.model.time.timers import Wakeups
 from swarm.worker.core import effects, events
@@ -673,13 +672,14 @@ class AgentCore:
         """
         if task_id not in self._assigned:
             return
-        status = self._tasks[task_id].status
-        if not status.never_started or self._journal.is_saved(TASK, task_id):
-            self._session.put_status(task_id, status)
-        elif self._retries.is_failing("save"):
-            self._session.put_status(task_id, copy_with(status, never_started=False))
-        else:
-            self._unreported.append(task_id)
+        machine = self._tasks[task_id]
+        if machine.status.never_started and not self._journal.is_saved(TASK, task_id):
+            if not self._retries.is_failing("save"):
+                self._unreported.append(task_id)
+                return
+            machine.status.never_started = False
+            self._journal.put(TASK, task_id, machine.row())
+        self._session.put_status(task_id, machine.status)
 
     def _report_waiting(self) -> None:
         task_ids, self._unreported = self._unreported, []

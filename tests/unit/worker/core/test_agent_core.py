@@ -55,6 +55,7 @@ def test_task_counts_as_never_started_only_once_its_end_is_saved(world, answer):
     status = world.status("t1")
     assert status.state == api.TASK_STATE_SHUTDOWN
     assert status.never_started == isinstance(answer, events.Saved)
+    assert world.core.tasks["t1"].status == status
 
 
 def test_a_restarted_agent_finds_its_tasks_again(world):
