@@ -84,6 +84,7 @@ _DENIED = re.compile("access denied|access key|signature|forbidden", re.IGNORECA
 _CERTIFICATE = re.compile("x509: .*")
 _URL_LOGIN = re.compile(r"//\S*@")
 _FATAL = re.compile("Fatal: .*")
+_NOT_RESTORED = re.compile("^ignoring error for ")
 _DAMAGED = re.compile("repository contains errors|LoadIndex returned errors")
 _DAMAGED_PACKS = re.compile(
     "^restic repair packs .*|(^pack|Pack ID does not match, want) [0-9a-f]+"
@@ -576,6 +577,7 @@ class Restic:
                 f"Another restic uses repository {self.name} ({reason}). Try again later. The "
                 "lock of a restic that was killed ends after 30 minutes."
             )
+        not_restored = _NOT_RESTORED.sub("", quote(_NOT_RESTORED))
         # Other lines name the files of a volume, and these names can have any words.
         lines = [line for line in lines if not re.search(f"({VOLUMES}|{FOLDERS})/", line)] or lines
         if reason := quote(_CERTIFICATE):
@@ -599,6 +601,7 @@ class Restic:
         if unknown := next(filter(None, map(_NO_BACKUP.search, lines)), None):
             return self._describe_missing(unknown[1] or unknown[2])
         reason = quote(_FATAL) or quote(re.compile(re.escape(lines[-1])))
+        reason += not_restored and f", such as {not_restored}"
         return StepFailed(f"restic has failed on repository {self.name}: {reason}.")
 
 
