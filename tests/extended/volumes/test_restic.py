@@ -376,6 +376,13 @@ async def test_full_target_says_so(tmp_path: Path):
             await steps_for(f"s3:http://127.0.0.1:{port}/bucket", tmp_path / "steps").prepare()
 
 
+async def test_failed_restore_names_a_file_and_the_reason(steps, volumes, tmp_path: Path):
+    backup = (await steps.back_up(volumes)).backup
+    (tmp_path / "target/volumes/data/file/obstacle").mkdir(parents=True)
+    with pytest.raises(StepFailed, match=r"such as .*/data/file: .*is a directory"):
+        await steps.open_restic().restore(backup.id, volumes, tmp_path / "target", with_holes=False)
+
+
 async def test_s3_keeps_odd_files_and_refuses_wrong_keys(s3: S3, tmp_path: Path):
     steps = steps_for(s3.location, tmp_path / "steps")
     (volume := tmp_path / "volume").mkdir()
