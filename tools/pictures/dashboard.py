@@ -52,7 +52,7 @@ def main() -> None:
         start_canary(cluster, shop)
         for theme, page in page_by_theme.items():
             page.get_by_role("link", name="shop", exact=True).click()
-            page.get_by_text("to offsite").wait_for()
+            page.get_by_text("ago to offsite").wait_for()
             page.get_by_role("figure", name="in volumes").wait_for()
             page.screenshot(path=OUT / f"stack-{theme}.png", full_page=True)
 
