@@ -670,9 +670,9 @@ class AgentCore:
         Managers then run it elsewhere, with new volumes. An agent that had forgotten its end could
         get the task again from an outdated manager, and start it.
         """
-        if task_id not in self._assigned:
+        machine = self._tasks.get(task_id)  # A node that leaves may have forgotten the task.
+        if machine is None or task_id not in self._assigned:
             return
-        machine = self._tasks[task_id]
         if machine.status.never_started and not self._journal.is_saved(TASK, task_id):
             if not self._retries.is_failing("save"):
                 self._unreported.append(task_id)

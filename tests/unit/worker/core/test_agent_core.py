@@ -58,6 +58,18 @@ def test_task_counts_as_never_started_only_once_its_end_is_saved(world, answer):
     assert world.core.tasks["t1"].status == status
 
 
+def test_leaving_node_forgets_an_unstarted_task_before_its_end_is_saved(world):
+    world.assign("t1", desired=api.TASK_STATE_READY)
+    world.pass_time(1)
+    world.held = {effects.Save}
+    world.give(events.StopAll())
+    world.pass_time(1)
+    assert not world.core.tasks
+    world.release(effects.Save)
+    world.pass_time(1)
+    assert world.of(effects.AllStopped)
+
+
 def test_a_restarted_agent_finds_its_tasks_again(world):
     spec = api.ServiceSpec(endpoint=api.EndpointSpec(ports=[api.PortConfig(target_port=80)]))
     world.assign("t1", spec)
