@@ -95,13 +95,13 @@ async def test_previews_task_gets_the_request_for_productions_domain(status):
         assert await perform(visit) == api.SiteAnswer(url=f"web:{port}/", status=status)
 
 
-def test_preview_gets_no_request_that_lacks_productions_middleware():
+def test_preview_fails_with_its_page_if_production_has_a_middleware():
     cluster = SiteCluster()
     production = site("production")
     production.domains[0].middlewares.append("sso")
     cluster.deploy(production)
-    cluster.deploy(unserved_site())
-    assert plan_visit(cluster.store, cluster.row("web")) is None
+    cluster.deploy(unserved_site("answers-500"), seconds=40)
+    assert cluster.row("web").site_failure.answers[0].status == 500
 
 
 def unserved_site(image: str = "v1", **keys: Any) -> api.ServiceSpec:
@@ -129,7 +129,7 @@ def test_preview_without_a_domain_fails_with_its_page(image, check, reason):
         ({"path": "/api"}, ["/api"]),
         ({"path": "/api", "strip_path": True}, ["/"]),
         ({"protocol": api.DOMAIN_PROTOCOL_GRPC}, []),
-        ({"middlewares": ["sso"]}, []),
+        ({"middlewares": ["sso"]}, ["/"]),
     ],
 )
 def test_task_gets_the_request_that_the_proxy_would_send(keys, paths):

@@ -56,9 +56,6 @@ def _plan_task_visits(
 ) -> dict[str, TaskVisit]:
     visits: dict[str, TaskVisit] = {}
     for url, (port, page) in pages.items():
-        # A program may need the headers or the path that a middleware gives it.
-        if find_protections(view, page.host).middlewares:
-            continue
         if task := _find_newest_server(view, service, port):
             request = api.VisitTaskRequest(
                 task_id=task.id, port=port, host=page.host, path=page.path
