@@ -379,7 +379,7 @@ async def test_full_target_says_so(tmp_path: Path):
 async def test_failed_restore_names_a_file_and_the_reason(steps, volumes, tmp_path: Path):
     backup = (await steps.back_up(volumes)).backup
     (tmp_path / "target/volumes/data/file/obstacle").mkdir(parents=True)
-    with pytest.raises(StepFailed, match=r"such as .*/data/file: .*is a directory"):
+    with pytest.raises(StepFailed, match=r"such as /volumes/data/file: .*is a directory"):
         await steps.open_restic().restore(backup.id, volumes, tmp_path / "target", with_holes=False)
 
 

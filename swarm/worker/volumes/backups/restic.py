@@ -84,7 +84,7 @@ _DENIED = re.compile("access denied|access key|signature|forbidden", re.IGNORECA
 _CERTIFICATE = re.compile("x509: .*")
 _URL_LOGIN = re.compile(r"//\S*@")
 _FATAL = re.compile("Fatal: .*")
-_NOT_RESTORED = re.compile("^ignoring error for ")
+_NOT_RESTORED = re.compile(f"^ignoring error for ({re.escape(_TARGET)})?")
 _DAMAGED = re.compile("repository contains errors|LoadIndex returned errors")
 _DAMAGED_PACKS = re.compile(
     "^restic repair packs .*|(^pack|Pack ID does not match, want) [0-9a-f]+"
