@@ -38,7 +38,18 @@ def is_guarded(entry: api.Domain, protections: api.Domain) -> bool:
     return bool(entry.redirect) or entry.open or is_closed(protections)
 
 
-def list_unserved(given: Iterable[api.Domain], kept: Iterable[api.Domain]) -> list[api.Domain]:
+def keep_only(spec: api.ServiceSpec, entries: Iterable[api.Domain]) -> None:
+    """Leave a preview these domains, without stray redirects. It goes on checking all its pages."""
+    kept = [copy_with(one) for one in entries]
+    unserved = _list_unserved((*spec.unserved_domains, *spec.domains), kept)
+    served = {"", *(one.name for one in kept if one.port)}
+    spec.ClearField("domains")
+    spec.domains.extend(one for one in kept if one.redirect in served)
+    spec.ClearField("unserved_domains")
+    spec.unserved_domains.extend(unserved)
+
+
+def _list_unserved(given: Iterable[api.Domain], kept: Iterable[api.Domain]) -> list[api.Domain]:
     """Return an entry without protections for each page that no kept domain leads to."""
     entry_by_page: dict[tuple[int, str], api.Domain] = {}
     reached = {(one.port, one.path) for one in kept}

@@ -7,7 +7,7 @@ from collections.abc import Collection, Iterator
 from swarm import api
 from swarm.manager.core.controlapi.data.visible_data import new_revisions
 from swarm.manager.core.controlapi.images import images
-from swarm.manager.core.controlapi.networks.preview_domains import find_holders, list_unserved
+from swarm.manager.core.controlapi.networks.preview_domains import find_holders, keep_only
 from swarm.manager.core.controlapi.ownership import stack_of_image_name, stack_of_row
 from swarm.manager.core.controlapi.services import service
 from swarm.manager.core.datasets import rows
@@ -38,17 +38,8 @@ def _reclaim_domains(view: View, transaction: api.Transaction) -> None:
                 if view.current_spec(holder.id).data_from == project_of(spec):
                     names_by_id.setdefault(holder.id, set()).add(name)
     for key, names in sorted(names_by_id.items()):
-        old = view.current_spec(key)
-        spec = copy_with(old)
-        for entry in list(spec.domains):
-            if _overlaps(entry.name, names):
-                spec.domains.remove(entry)
-        served = {"", *(entry.name for entry in spec.domains)}
-        for entry in [one for one in spec.domains if one.redirect not in served]:
-            spec.domains.remove(entry)
-        given = (*old.unserved_domains, *old.domains)
-        spec.ClearField("unserved_domains")
-        spec.unserved_domains.extend(list_unserved(given, spec.domains))
+        spec = copy_with(view.current_spec(key))
+        keep_only(spec, (one for one in spec.domains if not _overlaps(one.name, names)))
         part = service.update(view, key, 0, spec, transaction.who)
         transaction.changes.extend(part.changes)
         transaction.preconditions.extend(part.preconditions)

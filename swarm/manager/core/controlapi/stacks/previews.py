@@ -155,13 +155,7 @@ class _PreviewSpecs(CopySpecs):
             spec.endpoint.ClearField("ports")
         if any(list_proxy_labels(spec)):
             self._drop("proxy labels of service", short_name(self.request.name, _name_of(spec)))
-        given = [copy_with(entry) for entry in (*spec.unserved_domains, *spec.domains)]
-        kept = [copy_with(entry) for entry in spec.domains if self._may_serve(entry)]
-        spec.ClearField("domains")
-        served = {"", *(entry.name for entry in kept if entry.port)}
-        spec.domains.extend(entry for entry in kept if entry.redirect in served)
-        spec.ClearField("unserved_domains")
-        spec.unserved_domains.extend(preview_domains.list_unserved(given, kept))
+        preview_domains.keep_only(spec, filter(self._may_serve, spec.domains))
 
     def _may_serve(self, entry: api.Domain) -> bool:
         name = entry.name

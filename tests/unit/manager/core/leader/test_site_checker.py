@@ -388,6 +388,14 @@ def test_release_needs_one_of_the_published_ports(shop):
     assert shop.check().result.state == SUCCEEDED
 
 
+def test_preview_with_closed_ports_may_still_serve_its_page(shop):
+    web = spec("web2", endpoint={"ports": [{"published_port": 8080, "target_port": 81}]})
+    web.unserved_domains.add(name="shop.example.com", port=80)
+    shop.deploy(web, seconds=2)
+    report(shop, "web2", closed_ports={"targets": [81], "are_all": True, "others": [80]})
+    assert shop.results()[2] == SUCCEEDED
+
+
 def test_successor_inherits_the_served_ports(shop):
     report(shop, "db", served_ports=[5432])
     shop.deploy(spec("db", "v2"))

@@ -345,6 +345,14 @@ def test_task_without_a_file_or_a_domain_starts_as_in_swarm() -> None:
     assert [task.must_be_ready for task in project.store.tasks() if task.by_update] == [False]
 
 
+def test_previews_task_must_be_ready_like_a_sites() -> None:
+    web = changed(app("web", check="true"), name_start_first)
+    web.unserved_domains.add(name="shop.example.com", port=80)
+    project = Project(web)
+    project.update()
+    assert [task.must_be_ready for task in project.store.tasks() if task.by_update] == [True]
+
+
 def test_only_replica_that_stops_first_runs_unchecked() -> None:
     project = Project(from_file(app("web", check="true")))
     project.update()
