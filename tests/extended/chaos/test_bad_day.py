@@ -184,8 +184,8 @@ def _note(text: str) -> None:
     print(time.strftime("%T"), text)
 
 
-def await_rest(lab: Lab) -> None:
-    """Wait until the drain has ended, the stack runs, and only failovers need attention."""
+def await_rest(lab: Lab, *expected: str) -> None:
+    """Wait until the drain has ended, the stack runs, and only these kinds of problems remain."""
 
     def is_drained() -> bool:
         nodes = (view.node for view in lab.client.nodes.list())
@@ -194,7 +194,7 @@ def await_rest(lab: Lab) -> None:
 
     def list_problems() -> list[str]:
         problems = next(lab.client.cluster.watch_problems()).problems
-        return [problem.text for problem in problems if not problem.id.startswith("failed-over")]
+        return [problem.text for problem in problems if not problem.id.startswith(expected)]
 
     until(is_drained, DRAIN_TIMEOUT_S, "the drained node has no volume")
     for service, count in (("shop_db", 1), ("shop_files", 1), ("shop_web", 2)):
@@ -260,7 +260,10 @@ def test_bad_day_loses_only_the_writes_that_it_reports(tmp_path: Path, seed: int
             _note("The faults are over.")
             lab.wait_for_nodes()
             uploads.await_acks()
-            await_rest(lab)
+            # A release during an outage has no snapshot, which is a problem until the next release.
+            await_rest(lab, "failed-over", "snapshot")
+            lab.swarmctl(day.write_release())
+            await_rest(lab, "failed-over")
             uploads.await_acks()
         lab.swarmctl("backup target update --schedule manual offsite")
         until(
