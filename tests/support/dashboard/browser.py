@@ -100,7 +100,13 @@ def edit_definition(page, old, new):
 
 
 def press(page, name):
-    page.get_by_role("button", name=name, exact=True).click()
+    """Press a button that the mouse could reach.
+
+    A part that loads late can move it between the mouse's down and up, so a key does the pressing.
+    """
+    button = page.get_by_role("button", name=name, exact=True)
+    button.click(trial=True)
+    button.press("Enter")
 
 
 def take_pictures(page, path):
