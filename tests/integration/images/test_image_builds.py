@@ -20,6 +20,7 @@ from swarm.worker.drivers.docker.images import DockerImages
 from swarm.worker.drivers.docker.layer_export import export_image
 from swarm.worker.runtime.driver import RuntimeRefused
 from tests.support.agent.builder import Builder, hide_engine_folders, open_builder
+from tests.support.docker.engine import CONTAINERD_STORE
 from tests.support.needs import OCI, needs
 
 pytestmark = needs(*OCI, "dockerd", "skopeo")
@@ -33,6 +34,12 @@ async def builder(request: pytest.FixtureRequest, tmp_path: Path) -> AsyncIterat
         (builder.context / "deep").mkdir()
         (builder.context / "deep" / "file").write_text("content")
         yield builder
+
+
+@pytest.fixture
+def has_folders(builder: Builder, pytestconfig: pytest.Config) -> bool:
+    """Return False if the engine keeps its layers in containerd, so that it must push them."""
+    return builder.runtime.name != "docker" or pytestconfig.option.engine != CONTAINERD_STORE
 
 
 NEW_SYNTAX = r"""# syntax=docker/dockerfile:1.4
@@ -102,7 +109,7 @@ RUN --mount=source=lock,target=/lock --mount=type=cache,target=/cache,id={cache}
 
 @pytest.mark.parametrize("can_read_folders", [True, False])
 async def test_second_build_moves_only_what_has_changed(
-    builder: Builder, can_read_folders: bool, monkeypatch: pytest.MonkeyPatch
+    builder: Builder, can_read_folders: bool, has_folders: bool, monkeypatch: pytest.MonkeyPatch
 ) -> None:
     if not can_read_folders:
         hide_engine_folders(monkeypatch)
@@ -123,7 +130,8 @@ async def test_second_build_moves_only_what_has_changed(
     first = await builder.build(dockerfile)
     assert builder.sent_bytes == (3 << 20) + 3
     stored = builder.store.layout.read_image(builder.store.get_descriptor(first.id))
-    assert (list(stored.layers) == stored.diff_ids) == can_read_folders  # Only a push compresses.
+    # Only a push compresses.
+    assert (list(stored.layers) == stored.diff_ids) == (can_read_folders and has_folders)
     kept = [builder.store.layout.blob_path(layer) for layer in builder.list_layers(first)[:-1]]
     written_at = [path.stat().st_mtime_ns for path in kept]
 
@@ -140,11 +148,13 @@ async def test_second_build_moves_only_what_has_changed(
     assert builder.sent_bytes == 0
 
 
-async def test_odd_files_are_read_from_the_engines_folders(builder: Builder) -> None:
+async def test_odd_files_are_read_from_the_engines_folders(
+    builder: Builder, has_folders: bool
+) -> None:
     steps = f"rm bin/demo; echo {secrets.token_hex(8)} >$(printf 'f\\377'); ln f* h; : >{'n' * 200}"
     image = await builder.build(f"FROM base:1\nRUN cd /; {steps}\n")
     stored = builder.store.layout.read_image(builder.store.get_descriptor(image.id))
-    assert list(stored.layers) == stored.diff_ids
+    assert (list(stored.layers) == stored.diff_ids) == has_folders
     assert not builder.store.layout.damaged_blobs(stored.layers)
     assert {"bin/.wh.demo", os.fsdecode(b"f\xff"), "h"} <= builder.read_files(image).keys()
 
@@ -176,7 +186,7 @@ async def test_damaged_layer_of_the_engine_is_not_stored(
 @pytest.mark.parametrize("builder", ["docker"], indirect=True)
 @pytest.mark.parametrize("has_cache", [True, False])
 async def test_docker_pulls_its_own_build_only_if_it_lacks_it(
-    builder: Builder, has_cache: bool
+    builder: Builder, has_cache: bool, has_folders: bool
 ) -> None:
     image = await builder.build(f"FROM base:1\nRUN echo {secrets.token_hex(8)} >/word\n")
     engine = cast("DockerImages", builder.runtime.images)
@@ -184,7 +194,7 @@ async def test_docker_pulls_its_own_build_only_if_it_lacks_it(
         await engine.prune_cache()
     with patch.object(images, "open_registry", wraps=images.open_registry) as registry:
         assert await engine.has(await builder.images.load_into(engine, "", image.id))
-    assert registry.called != has_cache
+    assert registry.called != (has_cache and has_folders)
 
 
 async def test_engine_that_cannot_reach_us_gets_archives(

@@ -23,6 +23,10 @@ class EngineClient(Docker):
         self.api_version = "v" + choose_version(offer.get("MinAPIVersion", newest), newest)
         return offer
 
+    async def read_newest_info(self) -> Mapping[str, Any]:
+        """Return the answer to `GET /info`, also with the fields that our version lacks."""
+        return await self._query_json("info", versioned_api=False)
+
     async def url_of(self, path: str) -> str:
         """Return the URL of an endpoint, for a request that doesn't go through aiodocker."""
         await self._check_version()

@@ -12,17 +12,18 @@ import os
 from collections.abc import Awaitable, Callable
 from contextlib import suppress
 from pathlib import Path
-from typing import Any, NamedTuple
+from typing import NamedTuple
 from weakref import WeakValueDictionary
 
-from aiodocker import Docker
 from aiodocker.containers import DockerContainer
 
 from swarm.worker.drivers.docker.changed_files import copy_changes
+from swarm.worker.drivers.docker.client import EngineClient
 from swarm.worker.drivers.docker.container_config import FILES_LABEL
 from swarm.worker.drivers.docker.contents import DockerContents
 from swarm.worker.drivers.docker.errors import ignore_status
 from swarm.worker.drivers.docker.logs import unix_ns
+from swarm.worker.drivers.docker.writable_folders import WritableFolders
 
 # The writable folder with the files has this attribute. It moves with the folder, so a swap is
 # atomic, and is safe to repeat after a crash.
@@ -50,25 +51,26 @@ class KeptFiles:
 
     def __init__(
         self,
-        docker: Callable[[], Docker],
+        docker: Callable[[], EngineClient],
         list_containers: Callable[[list[str]], Awaitable[list[DockerContainer]]],
         scratch: Path,
     ) -> None:
         self._docker = docker
         self._list_containers = list_containers
         self._scratch = scratch
+        self._folders = WritableFolders(docker)
         self._lock_by_files_id = WeakValueDictionary[str, asyncio.Lock]()
 
     async def take_over(self, container: DockerContainer) -> bool:
         """Give an unstarted container its predecessor's files. Return True if it has one."""
-        new = await _inspect(container)
+        new = await self._inspect(container)
         if not new.files_id or new.started_at_ns:
             return False
         for other in await self._list_relatives(new):
             if other.is_running:  # It is being stopped, on a node that was taken for down.
                 await self._docker().containers.container(other.id).wait()
         async with self._lock_by_files_id.setdefault(new.files_id, asyncio.Lock()):
-            new = await _inspect(container)
+            new = await self._inspect(container)
             old = _choose_holder([new, *await self._list_relatives(new)])
             if old is None:
                 _mark(new.folder)
@@ -78,16 +80,16 @@ class KeptFiles:
 
     async def find_holder(self, container: DockerContainer) -> str:
         """Return the id of the container that has this container's files now."""
-        own = await _inspect(container)
+        own = await self._inspect(container)
         if not own.files_id or own.is_running:
             return own.id
         return (_choose_holder([own, *await self._list_relatives(own)]) or own).id
 
     async def delete(self, container: DockerContainer) -> None:
         """Delete a container. Its files stay if another container still has their id."""
-        files_id = (await _inspect(container)).files_id
+        files_id = (await self._inspect(container)).files_id
         async with self._lock_by_files_id.setdefault(files_id or container.id, asyncio.Lock()):
-            old = await _inspect(container)
+            old = await self._inspect(container)
             if old.is_marked and not old.is_running:
                 others = [one for one in await self._list_relatives(old) if not one.is_running]
                 if others:
@@ -99,32 +101,30 @@ class KeptFiles:
         found: list[_Container] = []
         for container in await self._list_containers([f"{FILES_LABEL}={own.files_id}"]):
             with ignore_status(404):
-                found += [await _inspect(container)] if container.id != own.id else ()
+                found += [await self._inspect(container)] if container.id != own.id else ()
         return [one for one in found if one.image_id == own.image_id]
 
     def _open(self, container: _Container) -> DockerContents:
         return DockerContents(self._docker(), container.id)
 
-
-async def _inspect(container: DockerContainer) -> _Container:
-    shown = await container.show()
-    storage: dict[str, Any] = shown.get("GraphDriver") or {}
-    folders: dict[str, str] = storage.get("Data") or {}
-    labels: dict[str, str] = shown["Config"].get("Labels") or {}
-    folder, is_marked = None, False
-    with suppress(KeyError, OSError):
-        is_marked, folder = _MARK in os.listxattr(folders["UpperDir"]), folders["UpperDir"]
-    has_run = shown["State"]["Status"] != "created"
-    return _Container(
-        id=shown["Id"],
-        image_id=shown["Image"],
-        files_id=labels.get(FILES_LABEL, ""),
-        created_at_ns=unix_ns(shown["Created"]),
-        started_at_ns=max(0, unix_ns(shown["State"]["StartedAt"])) if has_run else 0,
-        is_running=shown["State"]["Running"],
-        folder=folder,
-        is_marked=is_marked,
-    )
+    async def _inspect(self, container: DockerContainer) -> _Container:
+        shown = await container.show()
+        labels: dict[str, str] = shown["Config"].get("Labels") or {}
+        files_id, folder, is_marked = labels.get(FILES_LABEL, ""), None, False
+        if files_id and (found := await self._folders.find(shown)):
+            with suppress(OSError):
+                is_marked, folder = _MARK in os.listxattr(found), found
+        has_run = shown["State"]["Status"] != "created"
+        return _Container(
+            id=shown["Id"],
+            image_id=shown["Image"],
+            files_id=files_id,
+            created_at_ns=unix_ns(shown["Created"]),
+            started_at_ns=max(0, unix_ns(shown["State"]["StartedAt"])) if has_run else 0,
+            is_running=shown["State"]["Running"],
+            folder=folder,
+            is_marked=is_marked,
+        )
 
 
 def _choose_holder(containers: list[_Container]) -> _Container | None:
