@@ -1314,8 +1314,8 @@ class ServiceSpec(_message.Message):
 
     @_builtins.property
     def unserved_domains(self) -> _containers.RepeatedCompositeFieldContainer[_domain_pb2.Domain]:
-        """The domains that a preview has left out, without their protections. The proxy doesn't know
-        them, but the tasks must answer their pages as in production.
+        """The domains that a preview or a backup's copy has left out, without their protections. The
+        proxy doesn't know them, but the tasks must answer their pages as in production.
         """
 
     def __init__(

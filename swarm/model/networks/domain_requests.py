@@ -42,9 +42,9 @@ def find_site_pages(spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
 
 
 def find_unserved_pages(spec: api.ServiceSpec) -> dict[str, tuple[int, Page]]:
-    """Do the same for the domains that a preview has left out.
+    """Do the same for the domains that a preview or another copy has left out.
 
-    Their keys name the service, because a URL would blame production for the preview's errors.
+    Their keys name the service, because a URL would blame production for the copy's errors.
     """
     name, pages = spec.annotations.name, _list_pages(spec, spec.unserved_domains)
     return {f"{name}:{one.port}{page.path}": (one.port, page) for one, page in pages}

@@ -39,7 +39,7 @@ def is_guarded(entry: api.Domain, protections: api.Domain) -> bool:
 
 
 def keep_only(spec: api.ServiceSpec, entries: Iterable[api.Domain]) -> None:
-    """Leave a preview these domains, without stray redirects. It goes on checking all its pages."""
+    """Leave a copy these domains, without stray redirects. It goes on checking all its pages."""
     kept = [copy_with(one) for one in entries]
     unserved = _list_unserved((*spec.unserved_domains, *spec.domains), kept)
     served = {"", *(one.name for one in kept if one.port)}

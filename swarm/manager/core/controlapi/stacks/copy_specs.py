@@ -12,7 +12,7 @@ from collections.abc import Collection, MutableMapping
 from functools import cached_property
 
 from swarm import api
-from swarm.manager.core.controlapi.networks import isolation
+from swarm.manager.core.controlapi.networks import isolation, preview_domains
 from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import FailedPrecondition
 from swarm.manager.core.store import View
@@ -91,8 +91,7 @@ class CopySpecs:
 
     def _close_entrances(self, spec: api.ServiceSpec) -> None:
         spec.endpoint.ClearField("ports")
-        spec.ClearField("domains")
-        spec.ClearField("unserved_domains")
+        preview_domains.keep_only(spec, ())
         spec.ClearField("data_from")
 
     def _rename(self, name: str) -> str:

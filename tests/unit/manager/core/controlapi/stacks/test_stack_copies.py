@@ -222,9 +222,11 @@ def test_deployment_keeps_a_copy_isolated_until_it_is_removed(cluster):
         cluster.write(ROOT, lambda: stack.remove(cluster.store, "staging", "")[0])
 
 
-def test_copy_has_no_domain(cluster):
+def test_copy_has_no_domain_but_must_answer_its_page(cluster):
     allow_domains(cluster)
-    assert not copy_of(cluster, "domains {name: 'a.org' port: 80}")[0].domains
+    copied = copy_of(cluster, "domains {name: 'a.org' port: 80 allow: '10.0.0.0/8'}")[0]
+    assert not copied.domains
+    assert list(copied.unserved_domains) == [api.Domain(name="a.org", port=80)]
 
 
 def test_copy_has_no_router_schedule_or_container_name(cluster):
