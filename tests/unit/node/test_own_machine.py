@@ -151,3 +151,4 @@ async def test_clone_drops_the_key_of_an_interrupted_join(clone: NodeConfig) -> 
     await node.start()
     assert node.identity.keys.pending_request().key_pem != pending
     assert not node.identity.problem
+    await node.stop()
