@@ -44,6 +44,7 @@ _TEXTS = (
 _LENGTHS = (63, 64, 65, 255, 256, 4_096, 4_097, 65_536)
 _LARGE = (1 << 20, 3 << 20)
 _COUNTS = (0, 2, 100, 3_000)
+_PLAIN_BY_TYPE = {FieldDescriptor.TYPE_STRING: "v", FieldDescriptor.TYPE_BYTES: b"v"}
 
 
 def fill_plausibly(message: Any, rng: random.Random, known: Known, depth: int = 0) -> None:
@@ -135,11 +136,15 @@ def _extreme_text(rng: random.Random, large: float) -> str:
 
 def _fill_map(items: Any, field: FieldDescriptor, rng: random.Random, large: float) -> None:
     assert field.message_type is not None, "a map's entries are messages"
-    holds_bytes = field.message_type.fields_by_name["value"].type == FieldDescriptor.TYPE_BYTES
-    for number in range(rng.choice(_COUNTS)):
-        items[f"k{number}"] = b"v" if holds_bytes else "v"
-    value = _extreme_text(rng, large)
-    items[_extreme_text(rng, 0)] = value.encode() if holds_bytes else value
+    value_field = field.message_type.fields_by_name["value"]
+    keys = [f"k{number}" for number in range(rng.choice(_COUNTS))]
+    if value_field.message_type is not None:
+        for key in keys:
+            items.get_or_create(key)
+        _distort_one(items[_extreme_text(rng, 0)], rng, large)
+    else:
+        items.update(dict.fromkeys(keys, _PLAIN_BY_TYPE.get(value_field.type, 1)))
+        items[_extreme_text(rng, 0)] = extreme_value(value_field, rng, large)
 
 
 def _small_value(field: FieldDescriptor, rng: random.Random) -> Any:
