@@ -51,7 +51,8 @@ class Recorder(Controller):
 
     def _queue_task(self, task: api.Task, view: View) -> None:
         """Queue a stored task, unless it is history. Its volumes may have been removed since."""
-        if _concerns_data(view, task) and (is_desired_running(task) or not is_terminal(task)):
+        is_current = is_desired_running(task) or not is_terminal(task)
+        if _concerns_data(view, task) and (is_current or _may_have_created(view, task)):
             self._task_by_id[task.id] = task
 
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
@@ -80,11 +81,15 @@ class Recorder(Controller):
             self._changed_service_ids[row.id] = None
 
     def run_pass(self, ctx: PassContext) -> None:
-        draft = ctx.draft
+        draft, node_ids = ctx.draft, dict[str, None]()
         for key in self._list_confirmable(draft.base):
             del self._dataset_ids[key]
             if (dataset := draft.get(api.Dataset, key)) and not is_confirmed(draft, dataset):
                 reports.confirm_dataset(draft, dataset)
+                node_ids[dataset.node_id] = None
+        # What tasks have reported about an unconfirmed dataset isn't recorded yet.
+        for task in (task for key in node_ids for task in draft.tasks_of_node(key)):
+            self._queue_task(task, draft)
         services, self._changed_service_ids = self._changed_service_ids, {}
         waiting, self._waiting_ids = self._waiting_ids, {}
         again = [task for key in services for task in draft.tasks_of_service(key)]
@@ -112,6 +117,12 @@ def _concerns_data(view: View, task: api.Task) -> bool:
     status = task.status
     has_report = data_of(task) or status.found_paths or status.declared_paths or _list_files(task)
     return bool(has_report or view.find(api.Dataset, by_user, task.service_name))
+
+
+def _may_have_created(view: View, task: api.Task) -> bool:
+    """Return True if the task is the first user of a volume that isn't known to exist."""
+    volumes = (one for row in rows.of_task(view, task) for one in row.volumes if not one.created)
+    return any(user.only_task_id == task.id for volume in volumes for user in volume.users)
 
 
 def _add_reported(ctx: PassContext, task: api.Task) -> bool:

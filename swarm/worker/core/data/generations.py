@@ -217,13 +217,16 @@ class Generations:
 
     def _build_report(self) -> api.DataReport:
         rows: list[api.Dataset] = []
-        for key, (manifest, names, _) in sorted(self._stored.items()):
+        for key, (manifest, names, is_complete) in sorted(self._stored.items()):
             if manifest is not None and manifest.generation.is_retired:
                 rows.append(row := copy_with(manifest))
                 del row.volumes[:]
                 row.volumes.extend(one for one in manifest.volumes if one.name in names)
             elif manifest is not None and key not in self.in_force:
-                rows.append(manifest)
+                rows.append(row := copy_with(manifest))
+                # The managers may have died before they heard that a task had created a volume.
+                for volume in row.volumes:
+                    volume.created |= is_complete and volume.name in names
         rows.sort(key=lambda row: (row.generation.is_retired, -row.generation.created_at_ns))
         report = api.DataReport(incarnation=self._incarnation)
         report.pooled_ids.extend(k for k, row in self.in_force.items() if row.generation.is_in_pool)

@@ -6,6 +6,7 @@ from swarm import api
 from swarm.manager.core.datasets.generations import is_confirmed
 from swarm.model.limits import IMAGE_VOLUMES_MAX, VOLUME_TARGET_MAX
 from swarm.model.messages import copy_with
+from swarm.model.volumes import list_created
 from tests.support.cores.data_cluster import as_job
 from tests.support.cores.dataset_rows import dataset, generation, service, volume
 from tests.support.cores.placement import DRAIN, on
@@ -216,3 +217,17 @@ def test_dataset_is_confirmed_when_its_fork_ends(cluster) -> None:
     settled.ClearField("forks")
     cluster.propose(lambda draft: draft.replace(settled))
     assert is_confirmed(cluster.store, cluster.store.get(api.Dataset, "d"))
+
+
+@pytest.mark.parametrize("has_new_leader", [False, True])
+@pytest.mark.parametrize("state", [RUNNING, api.TASK_STATE_FAILED])
+def test_volume_that_a_task_made_before_its_confirmation_exists(cluster, state, has_new_leader):
+    task = assign(cluster, service("g_data:/d"))
+    raise_incarnation(cluster, "a", "b")
+    send(cluster, task, state, data=["g_data"])
+    if has_new_leader:
+        cluster.fail_over()
+    raise_incarnation(cluster, "c")
+    (row,) = cluster.store.rows(api.Dataset)
+    assert is_confirmed(cluster.store, row)
+    assert list_created(row) == ["g_data"]

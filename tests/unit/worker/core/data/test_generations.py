@@ -126,6 +126,15 @@ def test_generation_that_the_managers_forgot_is_reported(world):
     assert not any(map(world.of, CHANGES))
 
 
+def test_report_has_a_volume_that_the_managers_never_heard_a_task_create(world):
+    forgotten = a_dataset("g1", incarnation=0)
+    forgotten.volumes[0].created = False
+    restart_with(world, forgotten)
+    world.send_data()
+    (row,) = world.description().data.generations
+    assert [(one.name, one.created) for one in row.volumes] == [("data", True), ("wal", False)]
+
+
 def test_task_keeps_running_in_a_recovery(world):
     world.send_data(datasets=[a_dataset("g1")])
     run_on(world, "db", "g1")
