@@ -88,14 +88,13 @@ class CauseInvariants:
         is_rolled_back = stack_of(spec.annotations.labels) in mirror.stopped_stacks.values()
         if not nodes or (is_evicted and (data_of(task) or is_rolled_back)):
             return False
-        tasks = (t for t in mirror.task_by_id.values() if t.node_id == task.node_id)
-        specs = (mirror.spec_of(other) for other in tasks if not is_terminal(other))
-        reserved = terms.add_resources(*(one.task.resources.reservations for one in specs))
+        on_node = (one for one in mirror.task_by_id.values() if one.node_id == task.node_id)
+        tasks = [one for one in on_node if not is_terminal(one)]
         return all(
             terms.keeps_tasks(node, spec)
             and not terms.is_down(node)
             and all(one.kind != api.CONDITION_KIND_SHUTDOWN for one in node.description.conditions)
-            and not (is_evicted and reserved - terms.add_resources(node.description.resources))
+            and not (is_evicted and terms.lacks_resources(node, tasks, map(mirror.spec_of, tasks)))
             for node in nodes
         )
 

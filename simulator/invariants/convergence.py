@@ -14,7 +14,7 @@ from simulator.invariants.releases import MIGRATION
 from simulator.invariants.rollbacks import release_problem
 from simulator.invariants.routers import find_routing_problems
 from simulator.invariants.tasks import status_problem
-from simulator.invariants.terms import add_resources, allows_access, suits
+from simulator.invariants.terms import allows_access, lacks_resources, suits
 from simulator.trace import short_id, state
 from simulator.world.containers import JOB_IMAGE, Containers
 from simulator.world.manager_host import ManagerHost
@@ -193,16 +193,13 @@ def _nodes_problem(store: Store) -> str | None:
     """
     left_alone = {row.id for row in store.services() if row.HasField("quarantine")}
     for node in store.nodes():
-        has = node.description.resources
         tasks = [
             task
             for task in store.tasks_of_node(node.id)
             if not is_terminal(task) and task.service_id not in left_alone
         ]
         specs = list(filter(None, (store.spec(task.service_id, task.revision) for task in tasks)))
-        reserved = add_resources(*(spec.task.resources.reservations for spec in specs))
-        given = {name for task in tasks for one in task.assigned_generic for name in one.names}
-        if reserved - add_resources(has) or given.difference(*(one.names for one in has.generic)):
+        if lacks_resources(node, tasks, specs):
             return f"node {node.id} has less than its tasks reserve"
         if not all(allows_access(node, spec) for spec in specs):
             return f"node {node.id} has a task whose host access it doesn't allow"

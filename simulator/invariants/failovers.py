@@ -151,6 +151,12 @@ def find_standby_problem(cluster: Cluster, view: View) -> str | None:
     return None
 
 
+def list_lease_ids(cluster: Cluster) -> set[str]:
+    leader = cluster.leader()
+    assert leader is not None, "the cluster is at rest"
+    return {row.lease_id for row in leader.store.rows(api.Dataset) if row.lease_id}
+
+
 def _find_lack(view: View, row: api.Dataset) -> str:
     copies = (view.node(row.standby_node_id) or api.Node()).description.data.copies
     copy = next((one for one in copies if one.label.generation_id == row.generation.id), None)

@@ -8,6 +8,7 @@ from __future__ import annotations
 
 import re
 from collections import Counter
+from collections.abc import Iterable
 
 from simulator.world.agent_checks import list_host_access
 from swarm import api
@@ -66,6 +67,17 @@ def add_resources(*parts: api.Resources) -> Counter[str]:
         for generic in part.generic:
             total[generic.kind] += generic.count + len(generic.names)
     return +total
+
+
+def lacks_resources(
+    node: api.Node, tasks: Iterable[api.Task], specs: Iterable[api.ServiceSpec]
+) -> bool:
+    """Return True if the tasks reserve more than the node has, or a named resource that is gone."""
+    has = node.description.resources
+    reserved = add_resources(*(spec.task.resources.reservations for spec in specs))
+    given = {name for task in tasks for one in task.assigned_generic for name in one.names}
+    gone = given.difference(*(one.names for one in has.generic))
+    return bool(reserved - add_resources(has) or gone)
 
 
 def config_of(service: api.Service, spec: api.ServiceSpec) -> api.UpdateConfig:
