@@ -386,6 +386,21 @@ async def test_image_and_fallocate_each_get_most_of_the_disk(disk: Path):
         assert room_bytes(disk) > 900 * MIB
 
 
+async def test_pool_has_given_way_if_its_watcher_was_faster(disk: Path, monkeypatch):
+    async with open_pooled_store(disk / "store") as store:
+        pool, adjust_size = store.pool, store.pool.adjust_size
+        pool.free_bytes_max = POOL_FREE_BYTES_DEFAULT
+        await adjust_size()
+
+        async def adjust_second() -> int:
+            await adjust_size()
+            return await adjust_size()
+
+        monkeypatch.setattr(pool, "adjust_size", adjust_second)
+        assert await pool.give_way()
+        assert room_bytes(disk) > 900 * MIB
+
+
 async def test_holes_of_fstrim_are_filled(tmp_path: Path):
     async with open_pooled_store(tmp_path) as store:
         run("fstrim", store.pool.root)

@@ -270,9 +270,13 @@ class Pool:
 
     async def give_way(self) -> bool:
         """Leave most of the free space to an image. Return True if the pool has shrunk."""
-        for _ in range(_GIVE_WAY_TRIES if self.file.is_in_use else 0):
+        if not self.file.is_in_use:
+            return False
+        old_bytes = self.file.path.stat().st_size
+        for _ in range(_GIVE_WAY_TRIES):
             self._gives_way_until, self._shrink_at = time.monotonic() + _IMAGE_S, 0.0
-            if await self.adjust_size() < 0:
+            await self.adjust_size()
+            if self.file.path.stat().st_size < old_bytes:  # `watch` may have been faster.
                 return True
             with suppress(OSError):  # The pool's own check reports its errors.
                 await self.reclaim_space()
