@@ -257,6 +257,7 @@ async def open_call(
                 call = VolumePeerStub(channel).Pipe()
                 with suppress(grpc.aio.AioRpcError, asyncio.InvalidStateError):
                     await call.write(first)
+                    await call.initial_metadata()  # While `read` waits for it, gRPC loses a cancel.
                     if await call.read() is not grpc.aio.EOF:
                         return call
                 code, details = await call.code(), await call.details()
