@@ -21,7 +21,7 @@ from swarm.model.limits import VOLUME_USERS_MAX
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_container
 from swarm.model.services.settings import SHARED_VOLUMES
-from swarm.model.services.tasks import is_desired_running, slot_key
+from swarm.model.services.tasks import is_desired_running, is_terminal, slot_key
 from swarm.model.volumes import clean_path, is_folder, mounts_inside
 
 
@@ -216,9 +216,12 @@ def _retract_user(dataset: api.Dataset, task: api.Task) -> None:
 def _record_creation(dataset: api.Dataset, task: api.Task) -> None:
     for mounted in task.volumes:
         volume = rows.find_volume(dataset, mounted.name)
-        # An unnamed volume is mounted only if the image still asks for it.
-        is_mounted = not mounted.target or mounted.name in task.status.data
-        if volume is not None and is_mounted and mounted.generation_id == dataset.generation.id:
+        if volume is None or mounted.generation_id != dataset.generation.id:
+            continue
+        # An unnamed volume is mounted only if the image still asks for it. And a task that has
+        # ended without `never_started` may still have had no turn, if its node's disk was full.
+        needs_proof = mounted.target or (is_terminal(task) and not volume.device)
+        if mounted.name in task.status.data or not needs_proof:
             volume.created = True
             is_file = task.status.path_kinds.get(volume.name) == api.PATH_KIND_FILE
             if is_file or volume.name in task.status.data:

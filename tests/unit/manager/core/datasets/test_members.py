@@ -176,6 +176,9 @@ def test_task_isnt_assigned_if_its_dataset_changes_meanwhile(cluster) -> None:
         (READY, mounted(target="/d"), ["data"], True),
         # The image no longer declares this unnamed volume.
         (READY, mounted(target="/d"), [], False),
+        (api.TASK_STATE_COMPLETE, mounted(), ["data"], True),
+        # An agent with a full disk can't promise that the task has never started.
+        (api.TASK_STATE_SHUTDOWN, mounted(), [], False),
     ],
 )
 def test_volume_exists_once_a_task_has_mounted_it(state, used, data, is_created: bool) -> None:
