@@ -35,6 +35,7 @@ from collections.abc import Sequence
 
 from swarm import api
 from swarm.manager.core.datasets import sole_writers
+from swarm.manager.core.datasets.generations import why_outdated
 from swarm.manager.core.orchestrator.context import PassContext
 from swarm.manager.core.orchestrator.nodes import node_rules
 from swarm.manager.core.orchestrator.nodes.eviction import (
@@ -396,10 +397,11 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
     """Replace an exited task after the restart delay, if the restart policy allows it.
 
     A task can fail while still waiting to start, for example if its image is missing. The rest of
-    its delay must then elapse first, as in SwarmKit's Supervisor.waitRestart.
+    its delay must then elapse first, as in SwarmKit's Supervisor.waitRestart. Failures on data that
+    has been replaced since don't lengthen the delay.
     """
-    policy = ctx.restart_policy(old)
-    if restart.should_restart(old, policy) and _is_delayed(ctx, old):
+    policy, has_new_data = ctx.restart_policy(old), bool(why_outdated(ctx.draft, old))
+    if restart.should_restart(old, policy) and _is_delayed(ctx, old) and not has_new_data:
         ctx.work_queue.wake_at(key, old.start_after_ns)
         return
     stop_task(ctx, old)
@@ -410,7 +412,7 @@ def restart_task(ctx: PassContext, service: api.Service, key: SlotKey, old: api.
     if old.revision == ctx.target_revision(key):
         by_update = old.by_update and is_yet_to_start(old)
         restarts = restart.restarts_after(old, policy, ctx.now_ns)
-        streak = restart.streak_of(old, ctx.now_ns)
+        streak = streak if has_new_data else restart.streak_of(old, ctx.now_ns)
     delay = ctx.restart_delay_ns(service, old, streak.failures)
     state, at_ns = api.TASK_STATE_RUNNING, 0
     if delay or not _is_free(ctx, key):

@@ -12,6 +12,7 @@ from swarm.manager.core.orchestrator.updates.depends_on import unmet_dependencie
 from swarm.manager.core.transfers.steps import must_have_key, steps_of
 from swarm.model.messages import copy_with
 from swarm.model.services.settings import BACKUP, BACKUP_FOLDERS
+from swarm.model.services.tasks import is_terminal
 from swarm.model.stacks.project_files import hash_path
 from swarm.model.volumes import volume_for_path
 from tests.support.cores import standby_cluster
@@ -181,6 +182,24 @@ def test_reset_of_one_volume_keeps_the_others(cluster: DataCluster) -> None:
     for names, error in (([], "Name the volumes"), (["g"], "g is no volume")):
         with pytest.raises(InvalidRequest, match=error):
             cluster.plan("reset", volumes=names)
+
+
+def test_restore_ends_the_backoff_of_tasks_that_missed_their_volume(cluster, monkeypatch) -> None:
+    missing_id, next_state = cluster.dataset().generation.id, cluster._next_state
+
+    def reject(task: api.Task) -> int | None:
+        state = next_state(task)
+        is_missing = any(one.generation_id == missing_id for one in task.volumes)
+        is_hit = is_missing and task.service_name == "g_db" and not is_terminal(task)
+        return api.TASK_STATE_REJECTED if is_hit and task.node_id else state
+
+    monkeypatch.setattr(cluster, "_next_state", reject)
+    for _ in range(100):
+        cluster.pass_time(1)
+    assert max(task.failures for task in cluster.store.tasks()) > 4
+    cluster.transfer("restore")
+    cluster.pass_time(6)
+    assert (cluster.is_running(), cluster.task().failures) == (True, 0)
 
 
 def test_no_task_places_a_dataset_that_is_being_restored(cluster: DataCluster) -> None:
