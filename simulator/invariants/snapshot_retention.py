@@ -79,7 +79,9 @@ class RetentionInvariants:
         # A machine that joins again has a new id, but the disk of its former node.
         machine_of = self._cluster.machine_of
         disk = machine_of(node_id).containers.store
-        released = (key for key, of_dataset in self._released if of_dataset == dataset_id)
+        released = {key for key, of_dataset in self._released if of_dataset == dataset_id}
+        standby_id = self._mirror.datasets.get(dataset_id, api.Dataset()).standby_node_id
+        released |= {standby_id} - {node_id, ""}
         return any(machine_of(key).containers.store is disk for key in released)
 
     def _goes_too_early(

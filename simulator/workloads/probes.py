@@ -24,6 +24,7 @@ from swarm.manager.core.controlapi.data import volumes
 from swarm.manager.core.controlapi.networks import networks
 from swarm.manager.core.controlapi.secrets import secrets_configs
 from swarm.manager.core.controlapi.services import service
+from swarm.manager.core.datasets import rows
 from swarm.manager.core.errors import InvalidRequest
 from swarm.manager.core.requests import audit, requests, rights
 from swarm.manager.core.store import Store
@@ -206,7 +207,10 @@ class Probes:
             reset = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESET, volumes=[f"{stack}_v"])
             yield "CreateTransfer", reset, is_own
             backup = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP)
-            yield "CreateTransfer", copy_with(backup, name=stack), is_own
+            # A volume with another name may belong to no stack once its service has left it.
+            saved = (one for row in rows.of_owner(self._store, stack) for one in row.volumes)
+            if not is_own or all(one.name.startswith(f"{stack}_") for one in saved):
+                yield "CreateTransfer", copy_with(backup, name=stack), is_own
             yield "CreateTransfer", copy_with(backup, name=f"{stack}_v"), is_own
             yield "ListBackups", api.ListBackupsRequest(name="_cluster"), False
 
