@@ -33,7 +33,7 @@ from swarm.model.services.updates import is_withheld, writes_data
 from swarm.model.time.durations import NS_PER_SECOND
 
 PENDING_MESSAGE = "pending task scheduling"
-ORPHANED_MESSAGE = "its node was removed"
+ORPHANED_MESSAGE = "its node was removed, or has been down for a day"
 # Large services are scanned in batches of this many tasks or replicas. A batch takes about 3 ms.
 SLICE = 500
 # Without any delay, a node that reports every new task as interrupted could flood the log.
