@@ -94,8 +94,22 @@ class DelayInvariants:
                 f"{(task.start_after_ns - since_ns) / 1e9:g} s after the end of "
                 f"{short_id(before.id)}, not {delay_ns / 1e9:g} s",
             )
-        if has_failed(before) and not policy.max_attempts:
+        if has_failed(before) and not (policy.max_attempts or self._has_new_data(before)):
             self._check_backoff(before, task, delay_ns, at_ns)
+
+    def _has_new_data(self, task: api.Task) -> bool:
+        """Return True if the task's successor would find other volumes, which ends a backoff."""
+        found = {
+            (volume.name, row.generation.id)
+            for row in self._mirror.datasets.values()
+            if row.node_id == task.node_id and not row.forks
+            for volume in row.volumes
+        }
+        names = {name for name, _ in found}
+        return any(
+            (one.name, one.generation_id) not in found if one.dataset_id else one.name in names
+            for one in task.volumes
+        )
 
     def _check_backoff(self, before: api.Task, task: api.Task, delay_ns: int, at_ns: int) -> None:
         spec = self._mirror.spec_of(self._services[task.service_id])

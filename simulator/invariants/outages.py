@@ -11,10 +11,12 @@ from simulator.violation import Violation
 from swarm import api
 from swarm.manager.core.store import StoreChange
 from swarm.model.services.modes import is_job
+from swarm.model.time.durations import NS_PER_SECOND
 
 # The 30 s of grace begin before the announcement is committed, and a commit can take long.
 _GRACE_MIN_S = 15.0
 _DEREGISTERED = "the node has logged off"
+_AWAITED_NS = 24 * 3600 * NS_PER_SECOND  # After this time, a down node's tasks are given up.
 
 
 class OutageInvariants:
@@ -62,7 +64,10 @@ class OutageInvariants:
             raise Violation("a node that returns keeps its tasks", _describe(task))
 
     def _could_stay(self, task: api.Task) -> bool:
-        return self._suits_node(task) and is_down(self._mirror.nodes[task.node_id][0])
+        if not self._suits_node(task):
+            return False
+        node = self._mirror.nodes[task.node_id][0]
+        return is_down(node) and task.meta.updated_at_ns < node.status.changed_at_ns + _AWAITED_NS
 
     def _suits_node(self, task: api.Task) -> bool:
         """Return True if neither a user nor a change of the node has ended the task's stay."""

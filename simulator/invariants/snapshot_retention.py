@@ -31,6 +31,8 @@ class RetentionInvariants:
         self._released: set[tuple[str, str]] = set()
         # These snapshots came after their release had started without them.
         self._late_ids: set[str] = set()
+        # Maps a move's id to the release's snapshot that existed before its last pass.
+        self._snapshot_id_by_move: dict[str, str] = {}
 
     def check_transaction(self, changes: Sequence[StoreChange]) -> None:
         for change in changes:
@@ -41,13 +43,23 @@ class RetentionInvariants:
                     if after.release_snapshot.state == api.SNAPSHOT_STATE_FAILED:
                         self._late_ids.add(after.release_snapshot.id)
                 case api.Transfer() as old, api.Transfer(kind=api.TRANSFER_KIND_MOVE) as new:
+                    if old.phase < new.phase == api.TRANSFER_PHASE_LAST_PASS:
+                        self._note_last_pass(new)
                     if has_ended(new) and not (has_ended(old) or new.error or new.by_drain):
                         self._check_move(new)
                 case _:
                     pass
 
+    def _note_last_pass(self, move: api.Transfer) -> None:
+        snapshot = self._mirror.datasets.get(move.dataset_id, api.Dataset()).release_snapshot
+        if snapshot.state == api.SNAPSHOT_STATE_TAKEN:
+            self._snapshot_id_by_move[move.id] = snapshot.id
+
     def _check_move(self, move: api.Transfer) -> None:
         dataset = self._mirror.datasets[move.dataset_id]
+        is_late = self._snapshot_id_by_move.pop(move.id, "") != dataset.release_snapshot.id
+        if is_late and dataset.standby_node_id == move.node_id:
+            return  # The old node keeps it.
         is_own = not dataset.release_snapshot.replaced_generation_id
         if move.to_pool and is_own and self._lacks(dataset, move.to_node_id, move.node_id):
             raise Violation(FOLLOW, f"{dataset.owner.name} moves without its release's snapshot")

@@ -75,11 +75,11 @@ class Receiver:
             term = host.live_core.consensus.term
             yield self._rng.uniform(0.01, 0.3)
             error = self._receive(message, term) if message.body else ""
-            if not error:
-                self._forget_ended(message)
             row = notifications.record_result(message, error, host.now_ns())
-            if row != channel:
-                yield from _commit(host, objects.replace(row, "notifier"))
+            change = objects.replace(row, "notifier")
+            # The next leader can't know of an end that this one has sent without recording it.
+            if (row == channel or (yield from _commit(host, change))) and not error:
+                self._forget_ended(message)
 
     def _receive(self, message: Message, term: int) -> str:
         is_faulty = self._cluster.loop.now < self._cluster.scenario.fault_period_s
@@ -91,8 +91,7 @@ class Receiver:
                 raise Violation(SENT_ONCE, f"{problem.id} was sent twice in term {term}")
             self._open[problem.id] = (problem.episode, term)
             self._cluster.goals.reach("notices", "reported")
-        for notice in message.ended:
-            self._open.pop(notice.problem_id, None)
+        if message.ended:
             self._cluster.goals.reach("notices", "resolved")
         return ""
 
@@ -118,9 +117,13 @@ def _create_channel(view: View, ids: Ids) -> api.Transaction:
 
 
 def _commit(host: ManagerHost, transaction: api.Transaction) -> control.Steps:
-    """Propose the transaction until it is applied, or until another manager leads."""
+    """Propose the transaction until it is applied, or until another manager leads.
+
+    Return True if it has taken effect.
+    """
     while host.live_core.is_leader_ready:
         answer = yield Wait(host.submit_request(lambda token: ev.Propose(token, transaction)))
         if answer is not None and answer.result is not None:
-            return
+            return answer.result.code == api.RESULT_OK
         yield _PERIOD_S
+    return False
