@@ -199,9 +199,11 @@ def find_stopping_rollback(view: View, task: api.Task) -> api.Transfer | None:
 def waits_for_snapshot(view: View, task: api.Task) -> bool:
     """Return True if the task has a new release's spec, whose snapshot isn't taken yet."""
     stack, service = _stack_of_task(view, task), view.service(task.service_id)
-    if not stack or service is None or task.revision == service.stable_revision:
+    if not stack or service is None:
         return False
-    row = view.revision_row(service.id, service.revision) or api.ServiceRevision()
+    # A further change can make the new release's revision the stable one, though it has never run.
+    revision = task.revision if task.revision == service.stable_revision else service.revision
+    row = view.revision_row(service.id, revision) or api.ServiceRevision()
     # A revision that isn't committed yet has no version.
     return any(
         not 0 < row.meta.version <= dataset.release_snapshot.since_version

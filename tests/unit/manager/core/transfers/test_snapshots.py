@@ -6,8 +6,10 @@ from swarm import api
 from swarm.manager.core.controlapi.stacks.release_result import result_of
 from swarm.manager.core.datasets import snapshots
 from swarm.manager.core.errors import InvalidRequest
+from swarm.manager.core.store import Draft
 from swarm.manager.core.transfers.steps import assignments_of_node, steps_of
 from swarm.model.limits import STEP_STALL_S
+from swarm.model.messages import copy_with
 from swarm.model.snapshots import holds_release
 from tests.support.cores.data_cluster import add_target, db
 from tests.support.cores.shop_releases import app, release_of, shop
@@ -71,6 +73,18 @@ def test_two_quick_releases_share_the_first_snapshot():
     cluster.pass_time(12)
     assert release_of(cluster) == {"v3"}
     assert [bool(one.snapshot_ids) for one in cluster.store.releases_of("g")] == [1, 0, 0]
+
+
+def test_release_waits_although_the_next_one_would_fall_back_on_it():
+    cluster = shop()
+    cluster.pools.is_held = True
+    for image in ("v2", "v3"):
+        cluster.deploy(db("g_data:/d"), app(image))
+    service, draft = cluster.store.service_by_name("g_app"), Draft(cluster.store)
+    for revision in (1, 2):
+        draft.replace(copy_with(service, stable_revision=revision))
+        task = api.Task(service_id=service.id, revision=revision)
+        assert snapshots.waits_for_snapshot(draft, task) == (revision == 2)
 
 
 def test_old_tasks_are_replaced_while_a_release_waits():
