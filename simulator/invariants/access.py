@@ -65,6 +65,8 @@ class AccessInvariants:
         match row:
             case api.Release():
                 return row.stack
+            case api.Dataset() if row.owner.is_stack:  # A release asks for its snapshot.
+                return row.owner.name
             case api.ServiceRevision() if is_new:
                 return row.spec.annotations.labels[STACK_LABEL]
             case api.Service() if not is_new:
