@@ -53,6 +53,8 @@ def force_new_cluster(cluster: CheckedCluster, rng: random.Random) -> control.St
     _recreate_cluster(cluster, survivor)
     for host in lost:
         yield rng.uniform(0.0, 1.0)
+        if host.name not in cluster.machines:
+            continue  # Another fault took the machine for a worker, and has let it join again.
         if rng.random() < 0.5 or reaches[host.name] == _NOTHING or _forgets_voters(host):
             _reset_manager(host, "its disk is lost")
         else:

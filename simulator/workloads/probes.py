@@ -225,7 +225,9 @@ class Probes:
             yield "RemoveService", api.RemoveServiceRequest(reference=row.name), is_own
             for task in store.tasks_of_service(row.id):
                 yield "Explain", api.ExplainRequest(task=task.id), may_read
-                spec = store.spec(row.id, task.revision) or api.ServiceSpec()
+                spec = copy_with(store.spec(row.id, task.revision) or api.ServiceSpec())
+                if stack and not stack_of(spec.annotations):  # An admin has given it to the stack.
+                    spec.annotations.labels[STACK_LABEL] = stack
                 runtime = (store.node(task.node_id) or api.Node()).description.engine.runtime
                 is_confined = grants.host_access or runtime != PROCESS_RUNTIME
                 may_enter = is_own and is_confined and may_write(grants, spec)

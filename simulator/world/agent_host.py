@@ -169,6 +169,7 @@ class AgentHost(Restartable):
         self._backlog: list[events.Event] = []
         # Maps each stopping task's ID to the monotonic time at which its ports were closed.
         self._closed_at: dict[str, float] = {}
+        self._addressed_ids: set[str] = set()
         self._resumed_at = float("-inf")
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
         self._rng = cluster.streams.of(f"agent/{machine.name}")
@@ -238,6 +239,7 @@ class AgentHost(Restartable):
         self.routes = RouteRows()
         self.listening.clear()
         self._closed_at.clear()
+        self._addressed_ids.clear()
         self.containers.agent_gone()
         self.steps.running.clear()
         for stream in self._streams.values():
@@ -500,7 +502,11 @@ class AgentHost(Restartable):
         for task_id, task in known.tasks.items():
             if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
                 self._closed_at.setdefault(task_id, now)
-        # An orphaned task has already lost its addresses.
+        # An orphaned task loses its addresses instead.
+        addressed_ids = {task_id for task_id, task in known.tasks.items() if task.addresses}
+        for task_id in self._addressed_ids - addressed_ids:
+            self._closed_at.setdefault(task_id, now)
+        self._addressed_ids = addressed_ids
         for effect in requested:
             if isinstance(effect, effects.WaitUntilQuiet):
                 self._closed_at.setdefault(effect.task_id, now)
