@@ -151,7 +151,7 @@ class PlacementInvariants:
     def _is_being_replaced(self, task: api.Task) -> bool:
         """Return True if an update has given the task a successor, on whichever node."""
         others = self._mirror.desired_in_slot(task).values()
-        return task.outgoing or any(t.by_update and t.revision > task.revision for t in others)
+        return task.outgoing or any(t.by_update and t.revision != task.revision for t in others)
 
     def _limit_of(self, task: api.Task) -> float:
         limit = self._mirror.spec_of(task).task.placement.max_replicas_per_node

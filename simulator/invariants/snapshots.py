@@ -77,7 +77,7 @@ class SnapshotInvariants:
             for name in new.generation.takes if asked.replaced_generation_id else ():
                 earlier.pop(name, None)
             self._beginning_by_id[asked.id] = _Beginning(earlier)
-        elif is_awaited(old) and not asked.replaced_generation_id:
+        elif asked.id and is_awaited(old) and not asked.replaced_generation_id:
             # A restore, a failover or a removal may give up rows before the snapshot is taken.
             is_replaced = new.generation.id not in (old.generation.id, *moved_ids)
             present = read_rows(self._cluster, new)
