@@ -187,6 +187,12 @@ def test_volume_exists_once_a_task_has_mounted_it(state, used, data, is_created:
     assert record(row, reporting).volumes[0].created == is_created
 
 
+def test_ended_task_has_used_its_file_server_although_another_volume_is_gone() -> None:
+    row = dataset(volume("data", user(), created=False, device=":/export"))
+    ended = task(state=api.TASK_STATE_COMPLETE, volumes=[mounted("removed"), mounted()])
+    assert record(row, ended).volumes[0].created
+
+
 def test_report_doesnt_change_an_unconfirmed_generation() -> None:
     row = dataset(volume("data", user(), created=False), generation=generation(incarnation=1))
     assert record(row, task(volumes=[mounted()])) == row
