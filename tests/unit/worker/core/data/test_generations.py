@@ -129,10 +129,11 @@ def test_generation_that_the_managers_forgot_is_reported(world):
 def test_report_has_a_volume_that_the_managers_never_heard_a_task_create(world):
     forgotten = a_dataset("g1", incarnation=0)
     forgotten.volumes[0].created = False
+    forgotten.volumes.add(name="lost", created=True)
     restart_with(world, forgotten)
     world.send_data()
     (row,) = world.description().data.generations
-    assert [(one.name, one.created) for one in row.volumes] == [("data", True), ("wal", False)]
+    assert [one.name for one in row.volumes if one.created] == ["data", "lost"]
 
 
 def test_task_keeps_running_in_a_recovery(world):
