@@ -8,6 +8,7 @@ from swarm.manager.core.store import Store
 from swarm.model.messages import copy_with
 from swarm.model.services.containers import is_stopped, new_container_spec
 from swarm.model.services.updates import in_progress
+from tests.support.cores.placement import drain
 
 
 def run(cluster, *, is_reported: bool = True) -> api.Task:
@@ -41,6 +42,13 @@ def test_drain_stops_the_container(cluster, is_down):
     if is_down:
         cluster.say_goodbye(task.node_id)
     cluster.set_availability(task.node_id, api.NODE_AVAILABILITY_DRAIN)
+    assert state_of(cluster) == ([task.id], True)
+
+
+def test_rolling_drain_stops_the_container_without_a_second_task(cluster):
+    task = run(cluster)
+    drain(cluster, task.node_id)
+    assert cluster.tasks("c") == [cluster.store.task(task.id)]
     assert state_of(cluster) == ([task.id], True)
 
 
