@@ -32,8 +32,8 @@ from swarm.model.transfers import describe_transfer, has_ended
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
-# A replica may keep a few tasks beyond the history limit, such as its last failed run.
-_EXTRA_TASKS_MAX = 2
+# Beyond the history limit, a replica may keep its last failed run, and two tasks that hold files.
+_EXTRA_TASKS_MAX = 3
 
 
 def why_not_converged(cluster: CheckedCluster) -> str | None:
