@@ -49,6 +49,9 @@ class Connector(Controller):
         elif isinstance(change.row, api.Network) and new is None:
             for service_id in self._connected_service_ids:
                 self._queue_tasks(view.tasks_of_service(service_id))
+        elif isinstance(old, api.Node) and isinstance(new, api.Node):
+            if has_networks(new.description.data_path) > has_networks(old.description.data_path):
+                self._queue_tasks(view.tasks_of_node(new.id))
         elif isinstance(change.row, api.Task):
             self._dirty_task_ids |= self._waiting_task_ids
             self._waiting_task_ids = {}
