@@ -12,7 +12,6 @@ from swarm import api
 from swarm.manager.core.orchestrator import slot as slots
 from swarm.manager.core.orchestrator.containers.containers import scale_to_zero
 from swarm.manager.core.orchestrator.context import PassContext
-from swarm.manager.core.orchestrator.nodes import drain
 from swarm.manager.core.orchestrator.nodes.eviction import may_stay
 from swarm.manager.core.store import is_down
 from swarm.model.services.containers import has_started, is_one_off, is_stopped
@@ -40,7 +39,7 @@ def prevent_second_run(
             if is_current
             else slots.fits_new_placement(ctx, service, started)
         )
-        if is_kept and not drain.must_move(ctx, service, spec, tasks):
+        if is_kept:
             return False
         if is_down(ctx.node_of(started)) and slots.may_await_node(ctx, started):
             return True

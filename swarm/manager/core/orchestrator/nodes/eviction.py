@@ -106,11 +106,12 @@ def may_await_drain(ctx: PassContext, task: api.Task) -> bool:
     demand = ctx.demand(task.service_id, task.revision)
     if stays_with_volumes(ctx, task):
         return demand.allows_node(node)
-    is_tied = bool(rows.list_ties(ctx.draft, task))
-    stays = is_tied or is_job(ctx.draft.current_spec(task.service_id))
+    spec, is_tied = ctx.draft.current_spec(task.service_id), bool(rows.list_ties(ctx.draft, task))
+    stays = is_tied or is_job(spec)
     return (
         task.status.state == api.TASK_STATE_RUNNING
         and demand.allows_node(node)
+        and not is_one_off(spec)  # Its replacement would be a second run.
         # A replacement can't start while this task holds the service's static IP address.
         and not fixed_addresses_of(demand.networks)
         and not (node.spec.drain.stop_stateful and is_tied)
