@@ -15,7 +15,7 @@ from simulator.faults.poison import Poison
 from simulator.invariants import CheckedCluster, files, ingress
 from simulator.invariants.access import check_audit_log
 from simulator.invariants.convergence import why_not_converged
-from simulator.invariants.failovers import list_lease_ids
+from simulator.invariants.failovers import list_leases
 from simulator.invariants.refusals import check_indexes
 from simulator.invariants.routers import check_domains
 from simulator.patching import patched
@@ -230,16 +230,17 @@ def _await_last_move(cluster: CheckedCluster) -> None:
 def _restart_idle_agent(cluster: CheckedCluster) -> None:
     """Check that restarting an agent in a stable cluster causes no routing changes."""
     machines = list(cluster.machines.values())
-    before = sum(machine.router.step_count for machine in machines)
+    before = {machine.name: machine.router.step_count for machine in machines}
     restarted = max(machines, key=lambda machine: len(machine.containers.running_ids()))
-    lease_ids = list_lease_ids(cluster)
+    leases = list_leases(cluster)
     restarted.agent.crash()
     restarted.start_agent()
     cluster.loop.run_until(cluster.loop.now + 1.0)
     _await_convergence(cluster, lambda: True)
-    if list_lease_ids(cluster) > lease_ids:
-        return  # An unfit standby was waiting for its replacement, and a first lease is routed.
-    if count := sum(machine.router.step_count for machine in machines) - before:
+    # An unfit standby may have waited for its replacement, and a first lease changes a router.
+    leased = [cluster.machine_of(node_id) for node_id, _ in list_leases(cluster) - leases]
+    others = (machine for machine in machines if machine not in leased)
+    if count := sum(machine.router.step_count - before[machine.name] for machine in others):
         raise Violation("a restart changes no router", f"{restarted.name} caused {count} steps")
 
 

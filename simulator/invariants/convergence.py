@@ -32,8 +32,8 @@ from swarm.model.transfers import describe_transfer, has_ended
 # The Raft log may grow to this multiple of the snapshot threshold, because some entries from before
 # the last snapshot are kept for slow followers.
 _LOG_SNAPSHOTS_MAX = 4
-# Beyond the history limit, a replica may keep its last failed run, and two tasks that hold files.
-_EXTRA_TASKS_MAX = 3
+# A replica may keep a few tasks beyond the history limit, such as its last failed run.
+_EXTRA_TASKS_MAX = 2
 
 
 def why_not_converged(cluster: CheckedCluster) -> str | None:
@@ -127,7 +127,10 @@ def _leftovers_problem(cluster: CheckedCluster, store: Store) -> str | None:
         if store.service(row.service_id) is None and row.service_id not in released:
             return f"revision {row.id} outlives its service"
     for service in store.services():
-        counts = Counter(map(slot_key, store.tasks_of_service(service.id)))
+        tasks = store.tasks_of_service(service.id)
+        counts = Counter(map(slot_key, tasks))
+        # A failed start-first update leaves a second task that holds the container's files.
+        counts.subtract({slot_key(task) for task in tasks if task.files_id})
         surplus = max(counts.values(), default=0) - cluster.scenario.task_history_limit
         if surplus > _EXTRA_TASKS_MAX and not service.HasField("quarantine"):
             return f"service {service.name} keeps {surplus} tasks too many"

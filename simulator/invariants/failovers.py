@@ -151,10 +151,11 @@ def find_standby_problem(cluster: Cluster, view: View) -> str | None:
     return None
 
 
-def list_lease_ids(cluster: Cluster) -> set[str]:
+def list_leases(cluster: Cluster) -> set[tuple[str, str]]:
+    """Return the node's id and the lease's id of each dataset that has a lease."""
     leader = cluster.leader()
     assert leader is not None, "the cluster is at rest"
-    return {row.lease_id for row in leader.store.rows(api.Dataset) if row.lease_id}
+    return {(row.node_id, row.lease_id) for row in leader.store.rows(api.Dataset) if row.lease_id}
 
 
 def _find_lack(view: View, row: api.Dataset) -> str:

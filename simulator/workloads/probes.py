@@ -33,6 +33,7 @@ from swarm.model.networks.networks import NONE
 from swarm.model.nodes.runtimes import PROCESS_RUNTIME
 from swarm.model.stacks.project_files import files_image_name
 from swarm.model.stacks.stacks import PROJECT_LABEL, STACK_LABEL
+from swarm.model.volumes import is_anonymous_name, is_folder
 
 ADMIN = api.User(spec=api.UserSpec(role=api.USER_ROLE_ADMIN))
 _BIND_OPTIONS = "{key: 'device' value: '/'}, {key: 'type' value: 'none'}, {key: 'o' value: 'bind'}"
@@ -207,12 +208,18 @@ class Probes:
             reset = api.CreateTransferRequest(kind=api.TRANSFER_KIND_RESET, volumes=[f"{stack}_v"])
             yield "CreateTransfer", reset, is_own
             backup = api.CreateTransferRequest(kind=api.TRANSFER_KIND_BACKUP)
-            # A volume with another name may belong to no stack once its service has left it.
-            saved = (one for row in rows.of_owner(self._store, stack) for one in row.volumes)
-            if not is_own or all(one.name.startswith(f"{stack}_") for one in saved):
-                yield "CreateTransfer", copy_with(backup, name=stack), is_own
+            may_save = is_own and all(may_change(grants, one) for one in self._list_saved(stack))
+            yield "CreateTransfer", copy_with(backup, name=stack), may_save
             yield "CreateTransfer", copy_with(backup, name=f"{stack}_v"), is_own
             yield "ListBackups", api.ListBackupsRequest(name="_cluster"), False
+
+    def _list_saved(self, stack: str) -> Iterator[str]:
+        """Yield the stack of each named volume in a backup that the stack's services have left."""
+        for volume in (one for row in rows.of_owner(self._store, stack) for one in row.volumes):
+            mounting = (one.spec.annotations for _, one in rows.list_users(self._store, volume))
+            is_named = not (is_folder(volume.name) or is_anonymous_name(volume.name))
+            if is_named and stack not in map(stack_of, mounting):
+                yield prefix_of(volume.name)
 
     def _list_service_calls(self) -> Iterator[_Call]:
         store, grants = self._store, self._grants

@@ -169,7 +169,7 @@ class AgentHost(Restartable):
         self._backlog: list[events.Event] = []
         # Maps each stopping task's ID to the monotonic time at which its ports were closed.
         self._closed_at: dict[str, float] = {}
-        self._addressed_ids: set[str] = set()
+        self._addressed_ids: set[str] = set()  # These tasks had addresses after the last event.
         self._resumed_at = float("-inf")
         self._ports_rng = cluster.streams.of(f"ports/{machine.name}")
         self._rng = cluster.streams.of(f"agent/{machine.name}")
@@ -502,7 +502,7 @@ class AgentHost(Restartable):
         for task_id, task in known.tasks.items():
             if not known.leaving_addresses.isdisjoint(map(ip_of, task.addresses)):
                 self._closed_at.setdefault(task_id, now)
-        # An orphaned task loses its addresses instead.
+        # A task's traffic also ends when it loses its addresses, as an orphan does.
         addressed_ids = {task_id for task_id, task in known.tasks.items() if task.addresses}
         for task_id in self._addressed_ids - addressed_ids:
             self._closed_at.setdefault(task_id, now)
