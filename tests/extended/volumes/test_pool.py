@@ -312,7 +312,7 @@ async def test_measured_free_space_follows_a_writer(
         # btrfs counts the writes by itself after each tenth of the pool, and at each commit.
         pool.free_bytes_max = 2048 * MIB
         await pool.adjust_size()
-        monkeypatch.setattr(pool, "_adjust_size", lambda: 0)
+        monkeypatch.setattr(pool, "_adjust_size", lambda: None)
         run("mount", "-o", "remount,commit=3600", pool.root)
         run("fallocate", "-l", str(measure() - 400 * MIB), pool.root / "old")
         await pool.sync()
@@ -362,7 +362,8 @@ async def test_pool_shrinks_only_after_a_fast_writer(disk: Path, monkeypatch: py
         with monkeypatch.context() as patch:
             patch.setattr(pool_module, "_SHRINK_DELAY_S", 3600)
             patch.setattr(pool, "_measure_rate", lambda _: 1000 * MIB)
-            assert await pool.adjust_size() == 0
+            await pool.adjust_size()
+            assert pool.file.path.stat().st_size == grown_bytes
         pool._shrink_at = 0
         await pool.adjust_size()
         assert pool.file.path.stat().st_size < grown_bytes
@@ -392,9 +393,9 @@ async def test_pool_has_given_way_if_its_watcher_was_faster(disk: Path, monkeypa
         pool.free_bytes_max = POOL_FREE_BYTES_DEFAULT
         await adjust_size()
 
-        async def adjust_second() -> int:
+        async def adjust_second():
             await adjust_size()
-            return await adjust_size()
+            await adjust_size()
 
         monkeypatch.setattr(pool, "adjust_size", adjust_second)
         assert await pool.give_way()

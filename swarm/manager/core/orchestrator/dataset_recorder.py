@@ -6,6 +6,7 @@ The leader believes that only for tasks that it has assigned to the agent.
 
 from __future__ import annotations
 
+from collections.abc import Iterable
 from functools import partial
 from itertools import islice
 
@@ -55,6 +56,10 @@ class Recorder(Controller):
         if _concerns_data(view, task) and (is_current or _may_have_created(view, task)):
             self._task_by_id[task.id] = task
 
+    def _queue_nodes(self, node_ids: Iterable[str], view: View) -> None:
+        for task in (task for key in node_ids for task in view.tasks_of_node(key)):
+            self._queue_task(task, view)
+
     def ingest_change(self, change: StoreChange, view: View, _now: float) -> None:
         old, new = change.old, change.new
         if isinstance(new, api.Task):
@@ -71,8 +76,7 @@ class Recorder(Controller):
         """Queue everything that may have caused a rejected change of a dataset."""
         if isinstance(row, api.Dataset):
             self._dataset_ids[row.id] = None
-            for task in view.tasks_of_node(row.node_id):
-                self._queue_task(task, view)
+            self._queue_nodes([row.node_id], view)
         elif isinstance(row, api.Task):
             self._queue_task(row, view)
         elif isinstance(row, api.Node) and view.incarnation:
@@ -88,8 +92,7 @@ class Recorder(Controller):
                 reports.confirm_dataset(draft, dataset)
                 node_ids[dataset.node_id] = None
         # What tasks have reported about an unconfirmed dataset isn't recorded yet.
-        for task in (task for key in node_ids for task in draft.tasks_of_node(key)):
-            self._queue_task(task, draft)
+        self._queue_nodes(node_ids, draft)
         services, self._changed_service_ids = self._changed_service_ids, {}
         waiting, self._waiting_ids = self._waiting_ids, {}
         again = [task for key in services for task in draft.tasks_of_service(key)]

@@ -282,17 +282,16 @@ class Pool:
                 await self.reclaim_space()
         return False
 
-    async def adjust_size(self) -> int:
-        """Grow or shrink the pool if that is due. Return the bytes that it has gained."""
+    async def adjust_size(self) -> None:
+        """Grow or shrink the pool if that is due."""
         async with self._lock:
             try:
-                return await finish_in_thread(self._adjust_size)
+                await finish_in_thread(self._adjust_size)
             except _ERRORS as error:
                 if (reason := describe_failure(error)) != self._resize_error:
                     log.warning("The btrfs pool can't be resized: %s", reason)
                 self._resize_error = reason
                 self._shrink_at = time.monotonic() + _FAILED_SHRINK_DELAYS * _SHRINK_DELAY_S
-                return 0
 
     def _measure_rate(self, used_bytes: int) -> float:
         """Return the bytes per second by which the pool has filled since the last call."""
@@ -300,9 +299,9 @@ class Pool:
         self._last_use = (now, used_bytes)
         return (used_bytes - old_bytes) / max(now - then, _POLL_S_MIN)
 
-    def _adjust_size(self) -> int:
+    def _adjust_size(self) -> None:
         if not self.file.is_in_use or self._is_read_only():
-            return 0
+            return
         self.file.fill_holes()
         size_bytes, room = self.file.path.stat().st_size, room_bytes(self._store)
         limit = self.free_bytes_max or SIZE_BYTES_MIN
@@ -320,10 +319,9 @@ class Pool:
             self._shrink_at = time.monotonic() + _SHRINK_DELAY_S
         shrinks_too_soon = new_bytes < size_bytes and time.monotonic() < self._shrink_at
         if new_bytes == size_bytes or shrinks_too_soon:
-            return 0
+            return
         self.file.resize(new_bytes)
         self._had_unallocated = new_bytes > size_bytes or self._has_unallocated()
-        return new_bytes - size_bytes
 
     def _has_unallocated(self) -> bool:
         return btrfs.measure_unallocated(self.root) >= _STEP_BYTES
