@@ -81,10 +81,10 @@ def test_release_waits_although_the_next_one_would_fall_back_on_it():
     for image in ("v2", "v3"):
         cluster.deploy(db("g_data:/d"), app(image))
     service, draft = cluster.store.service_by_name("g_app"), Draft(cluster.store)
-    for revision in (1, 2):
-        draft.replace(copy_with(service, stable_revision=revision))
+    for stable, revision, waits in ((1, 1, False), (2, 2, True), (2, 1, True)):
+        draft.replace(copy_with(service, stable_revision=stable))
         task = api.Task(service_id=service.id, revision=revision)
-        assert snapshots.waits_for_snapshot(draft, task) == (revision == 2)
+        assert snapshots.waits_for_snapshot(draft, task) == waits
 
 
 def test_old_tasks_are_replaced_while_a_release_waits():

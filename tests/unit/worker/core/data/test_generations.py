@@ -126,14 +126,16 @@ def test_generation_that_the_managers_forgot_is_reported(world):
     assert not any(map(world.of, CHANGES))
 
 
-def test_report_has_a_volume_that_the_managers_never_heard_a_task_create(world):
+@pytest.mark.parametrize(("is_complete", "names"), [(True, ["data", "lost"]), (False, ["lost"])])
+def test_report_has_a_volume_that_no_manager_heard_a_task_create(world, is_complete, names):
     forgotten = a_dataset("g1", incarnation=0)
     forgotten.volumes[0].created = False
     forgotten.volumes.add(name="lost", created=True)
-    restart_with(world, forgotten)
+    world.held = {effects.StoreManifest}
+    restart_with(world, forgotten, is_complete=is_complete)
     world.send_data()
     (row,) = world.description().data.generations
-    assert [one.name for one in row.volumes if one.created] == ["data", "lost"]
+    assert [one.name for one in row.volumes if one.created] == names
 
 
 def test_task_keeps_running_in_a_recovery(world):
