@@ -2,6 +2,7 @@
 
 from __future__ import annotations
 
+from collections import deque
 from collections.abc import Callable, Sequence
 from typing import TYPE_CHECKING
 
@@ -166,7 +167,8 @@ class AgentHost(Restartable):
         # The `--allow` setting that the agent last received, such as "privileged".
         self._allowed: Sequence[str] = ()
         self._paused = False
-        self._backlog: list[events.Event] = []
+        self._backlog: deque[events.Event] = deque()
+        self._is_delivering = False
         # Maps each stopping task's ID to the monotonic time at which its ports were closed.
         self._closed_at: dict[str, float] = {}
         self._addressed_ids: set[str] = set()  # These tasks had addresses after the last event.
@@ -286,15 +288,21 @@ class AgentHost(Restartable):
         self.cluster.note(self.name, "agent resumes")
         self._paused = False
         self._resumed_at = self.machine.clock.monotonic(self.cluster.loop.now)
-        backlog, self._backlog = self._backlog, []
-        for event in backlog:
-            self.submit(event)
         self.submit(events.Wake())
 
     def submit(self, event: events.Event) -> None:
-        if self._paused:
-            self._backlog.append(event)
+        """As in the real agent, an event waits until all effects of the one before are done."""
+        self._backlog.append(event)
+        if self._is_delivering:
             return
+        self._is_delivering = True
+        try:
+            while self._backlog and not self._paused:
+                self._deliver(self._backlog.popleft())
+        finally:
+            self._is_delivering = False
+
+    def _deliver(self, event: events.Event) -> None:
         core = self.core
         if core is None:
             return
