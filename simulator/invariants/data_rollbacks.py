@@ -90,9 +90,11 @@ class DataRollbackInvariants:
     def on_deletion(self, generation_id: str, folder: Folder) -> None:
         """Check a generation that a node deletes without a command."""
         detail = f"generation {generation_id} is deleted"
-        in_force = (row.generation.id for row in self._mirror.datasets.values() if row.node_id)
-        if folder.volumes and generation_id in in_force:
-            raise Violation(PRESENT_STAYS, detail)
+        for row in self._mirror.datasets.values():
+            # A machine that has joined again drops what it never activated. The source remains.
+            is_owed = folder.manifest is not None or row.node_id in self._cluster.machines
+            if folder.volumes and row.generation.id == generation_id and row.node_id and is_owed:
+                raise Violation(PRESENT_STAYS, detail)
         if folder.volumes and generation_id in self._replaced_ids:
             raise Violation(REPLACED_STAYS, detail)
 

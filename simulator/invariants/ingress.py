@@ -95,7 +95,8 @@ def table_problem(cluster: Cluster, name: str, store: Store) -> str | None:
             for each in cluster.machine_of(task.node_id).agent.listening.get(task.id, [])
         ]
         for task in store.tasks()
-        if _is_serving(task, store)
+        # A quarantined service's task keeps its state when its node is removed.
+        if _is_serving(task, store) and store.node(task.node_id) is not None
         if task.service_id in published
         or any(link.network_id in joined for link in addresses_of(task))
         or (task.service_id in proxied and addresses_of(task))
