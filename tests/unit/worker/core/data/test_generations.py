@@ -134,6 +134,8 @@ def test_report_has_a_volume_that_no_manager_heard_a_task_create(world, is_compl
     world.held = {effects.StoreManifest}
     restart_with(world, forgotten, is_complete=is_complete)
     world.send_data()
+    if not is_complete:
+        world.answer(effects.StoreManifest, events.GenerationChanged("g1", "EIO"))
     (row,) = world.description().data.generations
     assert [one.name for one in row.volumes if one.created] == names
 
