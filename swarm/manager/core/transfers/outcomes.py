@@ -185,6 +185,7 @@ def _with_next_generation(
         stored.MergeFrom(volume)
         stored.created, stored.device = not is_reset, volume.device
         if _source_of(transfer):
+            stored.created = volume.created
             generation.takes[name] = _source_of(transfer)
     for volume in list(new.volumes):
         stays = is_in_place(transfer) and (volume.device or not is_copy)

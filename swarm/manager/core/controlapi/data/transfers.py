@@ -218,6 +218,7 @@ class _Plan:
         row = self._begin_row(dataset, volumes)
         for volume in row.volumes:
             volume.ClearField("users")
+            volume.created |= reported.generation.is_retired
         row.to_node_id = shown.node_id
         row.sources.append(shown.id)
         self._add_replacement(row, dataset, "")

@@ -9,6 +9,7 @@ from swarm.manager.core.datasets.generations import begin_generation, head_of
 from swarm.manager.core.errors import InvalidRequest
 from swarm.model.limits import ANCESTORS_MAX
 from swarm.model.messages import copy_with
+from swarm.model.volumes import list_created
 from tests.support.cores.data_cluster import DataCluster, cluster_with_rows, db, shop, shop_specs
 
 pytestmark = pytest.mark.story
@@ -175,6 +176,24 @@ def test_late_unknown_dataset_forks_with_its_empty_twin() -> None:
     cluster.bring_back("a")
     cluster.transfer("return", cluster.list_generations(FORKED)[0].id)
     assert (cluster.list_places(), cluster.rows()) == ([("a", "g_db.d")], ["row"])
+
+
+def test_return_doesnt_expect_a_volume_that_no_task_has_created(forked: DataCluster) -> None:
+    (chosen,) = forked.list_generations(FORKED)
+    forked.manifests["b", chosen.id].volumes.add(name="g_unused")
+    forked.pass_time(1)
+    forked.transfer("return", chosen.id)
+    assert list_created(forked.dataset()) == ["g_data", "g_files"]
+
+
+def test_return_expects_each_volume_that_a_retired_generation_has() -> None:
+    cluster = shop()
+    for kind in ("backup", "restore"):
+        cluster.transfer(kind)
+    (older,) = cluster.list_generations()
+    cluster.manifests["a", older.id].volumes[0].created = False
+    cluster.pass_time(1)
+    assert [one.created for one in cluster.transfer("return", older.id).volumes] == [True, True]
 
 
 def test_newer_row_of_one_generation_wins() -> None:
