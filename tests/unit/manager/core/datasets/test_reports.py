@@ -182,7 +182,7 @@ def test_return_doesnt_expect_a_volume_that_no_task_has_created(forked: DataClus
     (chosen,) = forked.list_generations(FORKED)
     forked.manifests["b", chosen.id].volumes.add(name="g_unused")
     forked.pass_time(1)
-    forked.transfer("return", chosen.id)
+    assert [one.created for one in forked.transfer("return", chosen.id).volumes] == [1, 1, 0]
     assert list_created(forked.dataset()) == ["g_data", "g_files"]
 
 
