@@ -54,12 +54,14 @@ def test_connection_outlasts_an_update_and_a_leader(cluster):
     assert (list(after.values()), after.keys() & before.keys()) == ([1, 1], set())
 
 
-def test_tasks_join_once_their_node_has_networks(cluster):
-    cluster.change_node("a", lambda node: setattr(node.description.data_path, "address", ""))
+def test_tasks_join_once_their_node_has_networks_and_then_stay(cluster):
+    def count_with(text: str) -> list[int]:
+        cluster.change_node("a", lambda node: setattr(node.description.data_path, "address", text))
+        return list(count_connections(cluster).values())
+
+    count_with("")
     connect(cluster)
-    assert list(count_connections(cluster).values()) == [0, 0]
-    cluster.change_node("a", lambda node: setattr(node.description.data_path, "address", "1.1.1.1"))
-    assert list(count_connections(cluster).values()) == [1, 1]
+    assert [count_with(text) for text in ("", "1.1.1.1", "")] == [[0, 0], [1, 1], [1, 1]]
 
 
 def test_tasks_beyond_the_subnet_get_no_address(cluster):
