@@ -262,6 +262,8 @@ def _stay_quiet(cluster: CheckedCluster) -> None:
     loop.run_until(loop.now + 1.0)
     before = log.last_working_index
     loop.run_until(loop.now + QUIET_S)
+    if len({host.live_core.consensus.applied_index for host in cluster.managers()}) > 1:
+        loop.run_until(loop.now + 0.5)  # A background change, such as a clock's condition.
     if log.last_working_index != before:
         raise Violation(
             "a reconciler with nothing new proposes nothing",
